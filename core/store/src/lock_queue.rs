@@ -9,13 +9,13 @@
 //!   The set only grows, so eventually no new task can get in its way.
 //! - Otherwise the holders are running commands that end soon, and it reserves all its stripes.
 //!
-//! A transaction, script or long write may become such a task. It therefore also waits for older
-//! requests that have not reserved its stripes, unless [`LockSet::admits_unit`].
+//! A transaction, script or long write (a *unit*) may become such a task. It therefore also waits
+//! for older requests that have not reserved its stripes, unless [`LockSet::admits_unit`].
 //!
-//! The worker retries its requests in **rounds**, oldest first, when a release has woken it. A request
-//! behind a reservation of its own worker takes no ticket, and shares the turn of the request in
-//! front. Otherwise the clients of a hot key would be served one at a time, with a wake-up between
-//! workers for each.
+//! The worker retries its requests in **rounds**, oldest first, when a release has woken it. If
+//! every request had a ticket, the clients of a hot key would be served one at a time, with a
+//! wake-up between workers for each. So a request behind a reservation of its own worker takes no
+//! ticket, and inherits the priority of the request in front.
 
 use ringfort_resp::slot::STRIPES;
 
@@ -27,6 +27,7 @@ use super::reservations::{Priority, Ticket, TicketKind};
 /// sooner, and a reservation would only prolong them.
 const PATIENCE_US: u64 = 1000;
 
+/// The kind of a waiting request, which decides whether it may pass older ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// A single command, or a task.
@@ -56,6 +57,7 @@ impl Place {
         self.kind
     }
 
+    /// Returns the time at which the request began to wait, in microseconds.
     pub fn since_us(&self) -> u64 {
         self.since_us
     }
@@ -76,24 +78,25 @@ impl Place {
         self.kind == RequestKind::ExclusiveUnit && locks.is_exclusive_held()
     }
 
-    /// Has the end of the request's obstacle wake the worker, and adds that obstacle to `awaited`.
-    /// Returns `false` if the worker must try again instead. The worker's earlier requests reserve
-    /// `own`.
+    /// Registers the worker to be woken when the lock or ticket in the request's way is released,
+    /// and adds such a lock to `awaited`. Returns `false` if the worker must try again instead.
+    /// `own` is the stripes that the worker's earlier requests reserve.
     fn wait(&self, locks: &LockSet, own: &NumberSet, awaited: &mut Awaited) -> bool {
         if self.kind == RequestKind::ExclusiveUnit {
             awaited.exclusive = true;
             if locks.wait_for_exclusive() {
                 return true;
             }
-            // Only an attempt shows whether it can be a guest.
+            // A parked stripe may only have key locks. Only an attempt shows whether the request
+            // can latch it.
             if locks.is_any_parked(&self.stripes) {
                 return false;
             }
         }
         let reservations = locks.reservations();
         let is_behind = || {
-            let shares_turn = self.ticket.is_none() && self.stripes.meets(own);
-            shares_turn
+            let follows_own_request = self.ticket.is_none() && self.stripes.meets(own);
+            follows_own_request
                 || !reservations.is_empty()
                     && reservations.wait_behind(&self.stripes, self.priority(), locks.waiter())
         };
@@ -104,7 +107,8 @@ impl Place {
             key_locks = NumberSet::FULL;
             is_waiting = reservations.wait_for(ticket, &self.stripes, locks.waiter());
         } else if is_behind() {
-            // It can still become a guest.
+            // The request may still be able to latch its stripes, so it also waits for their key
+            // locks below.
         } else if let Some(stripe) = locks.find_locked(&self.stripes) {
             awaited.stripes.insert(stripe);
             is_waiting = locks.wait_for_stripe(stripe);
@@ -119,6 +123,8 @@ impl Place {
         locks.wait_for_key_locks(key_locks) && is_waiting
     }
 
+    /// Whether this request waits for the same things as `other`, and so needs no registration of
+    /// its own.
     fn is_like(&self, other: &Place) -> bool {
         self.ticket.is_none() && self.stripes == other.stripes && self.kind == other.kind
     }
@@ -180,7 +186,8 @@ impl<R> LockQueue<R> {
     pub fn cancel(&mut self, is_meant: impl Fn(&R) -> bool) {
         let before = self.waiting.len();
         self.waiting.retain(|(request, _)| !is_meant(request));
-        // Requests behind them have no ticket of their own, so nothing else would wake those.
+        // A request behind a removed one may have no ticket of its own, so nothing else would wake
+        // it.
         self.is_due |= self.waiting.len() < before;
     }
 
@@ -220,14 +227,14 @@ impl<R> LockQueue<R> {
             reserved: NumberSet::default(),
             awaited: NumberSet::default(),
             used_tickets: Vec::new(),
-            shared_turn: Priority::LAST,
+            inherited_priority: Priority::LAST,
             last_refused: None,
         };
         (round, std::mem::take(&mut self.waiting))
     }
 
-    /// Puts the requests that still wait in front of those that arrived during the round, and has
-    /// the worker woken for them.
+    /// Puts the requests that still wait in front of those that arrived during the round, and
+    /// registers the worker with the locks and tickets that they all wait for.
     pub fn end_round(&mut self, mut round: Round<R>, locks: &LockSet) {
         round.still_waiting.append(&mut self.waiting);
         self.waiting = round.still_waiting;
@@ -251,8 +258,10 @@ impl<R> LockQueue<R> {
     }
 
     /// Reserves `stripes` ahead of all requests, for blocked clients that are ready but could not
-    /// be served, instead of those reserved for them before. Call it before unlocking the stripes
-    /// of the ready keys.
+    /// be served. This replaces their earlier reservation.
+    ///
+    /// Another command could take the data that belongs to those clients, so call this before
+    /// unlocking the stripes of the ready keys.
     pub fn reserve_for_blocked_clients(&mut self, stripes: NumberSet, locks: &LockSet) {
         if stripes.is_empty() {
             self.blocked_clients = None;
@@ -271,12 +280,12 @@ pub struct Round<R> {
     still_waiting: Vec<(R, Place)>,
     /// The stripes that the requests in `still_waiting` reserve.
     reserved: NumberSet,
-    /// The stripes that those with a ticket need.
+    /// The stripes that are needed by the requests in `still_waiting` that have a ticket.
     awaited: NumberSet,
     /// The tickets of the requests that have left. They keep their reservations until the round
-    /// ends, and the best of their priorities is `shared_turn`.
+    /// ends, and the best of their priorities is `inherited_priority`.
     used_tickets: Vec<Ticket>,
-    shared_turn: Priority,
+    inherited_priority: Priority,
     /// The stripes of the previous request, if that was [kept](Round::keep).
     last_refused: Option<NumberSet>,
 }
@@ -284,7 +293,7 @@ pub struct Round<R> {
 impl<R> Round<R> {
     /// Returns the priority with which the next request tries to lock its stripes.
     pub fn priority_of(&self, place: &Place) -> Priority {
-        place.priority().min(self.shared_turn)
+        place.priority().min(self.inherited_priority)
     }
 
     /// Whether a request needs the same stripes as the previous one, which has failed to lock them.
@@ -309,7 +318,7 @@ impl<R> Round<R> {
 
     /// Reports that a request has got its locks or no longer waits.
     pub fn leave(&mut self, place: Place) {
-        self.shared_turn = self.priority_of(&place);
+        self.inherited_priority = self.priority_of(&place);
         self.used_tickets.extend(place.ticket);
         self.last_refused = None;
     }
@@ -317,14 +326,17 @@ impl<R> Round<R> {
     /// Reports that a request has failed again, and updates its reservation.
     pub fn keep(&mut self, request: R, mut place: Place, locks: &LockSet, now_us: u64) {
         if place.awaits_exclusive(locks) {
-            // The exclusive unit may run for long, and need these stripes.
+            // The exclusive unit may run for long and need these stripes, so this request must not
+            // reserve them.
             self.last_refused = Some(NumberSet::default());
             place.ticket = None;
             return self.still_waiting.push((request, place));
         }
         let has_waited_long = now_us >= place.since_us + PATIENCE_US;
         let parked: NumberSet = place.stripes.iter().filter(|it| locks.is_parked(*it)).collect();
-        // Behind a request that waits for a task, new units could still take the other stripes.
+        // A request that waits for a task reserves only some of its stripes, and new units could
+        // still take this one's other stripes. So this one goes without a ticket only if the
+        // tickets in front await all its stripes.
         let is_covered = parked.is_empty() || self.awaited.has_all(&place.stripes);
         let is_behind = place.stripes.meets(&self.reserved) && is_covered;
         if place.ticket.is_none() && has_waited_long && !is_behind {
@@ -337,11 +349,12 @@ impl<R> Round<R> {
         self.still_waiting.push((request, place));
     }
 
-    /// Updates the ticket of a request, of whose stripes tasks hold those that are `parked`.
+    /// Updates a request's ticket. `parked` is those of its stripes that tasks hold now.
     fn reserve(&mut self, place: &mut Place, parked: NumberSet, locks: &LockSet) {
         let ahead = locks.reservations().ahead_of(&place.stripes, place.priority());
-        // A task that holds most of the node leaves no other task behind when it ends, and
-        // remembering its stripes would stop everything behind the next slow task.
+        // If the request remembered the stripes of a task that holds most of the node, it would
+        // stop nearly all commands while it waits for the next slow task. Nor is that needed,
+        // because such a task leaves no other behind when it ends.
         if parked.len() <= STRIPES / 2 {
             place.held_by_tasks = place.held_by_tasks.union(parked);
         }

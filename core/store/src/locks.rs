@@ -17,7 +17,8 @@
 //! checks it. Only the guards in `ringfort_core::keyspace::guards` release locks, which
 //! `clippy.toml` enforces.
 //!
-//! Each lock has a version, with which point reads do without the lock ([`super::point_read`]).
+//! Each lock has a version, which lets point reads detect a change without locking
+//! ([`super::point_read`]).
 
 use std::cell::Cell;
 use std::hint::spin_loop;
@@ -78,10 +79,12 @@ pub struct LockSet {
     exclusive: Arc<StripeLock>,
     reservations: Arc<Reservations>,
     key_locks: Arc<KeyLocks>,
+    /// The stripes that this worker may access now.
     has: NumberCells,
-    /// The shared stripes among `has`, and whether there are any.
-    visiting: NumberCells,
-    is_visiting: Cell<bool>,
+    /// The stripes in `has` that this worker holds through a latch ([`keys`]), and whether there
+    /// are any.
+    latched: NumberCells,
+    holds_latch: Cell<bool>,
     /// Whether this is the only worker and no stripe is parked. Cached, because every command asks.
     is_unrestricted: Cell<bool>,
     /// Whether [`LockSet::exclude_point_reads`] has covered all held stripes.
@@ -91,13 +94,16 @@ pub struct LockSet {
     /// The number of this worker's nested guards. Only the outermost one unlocks.
     guards: Cell<u32>,
     waiter: Arc<Waiter>,
-    /// What `waiter` has been registered for, apart from tickets.
+    /// The locks whose release wakes `waiter`. Reservations keep their own lists of waiters.
     awaited: Cell<Awaited>,
 }
 
-/// The right to wait for further locks while holding some, and so to do without an undo log. One unit
-/// has it at a time. It takes it while it holds a stripe, and drops it before its last one, so a unit
-/// that holds all stripes can always get it.
+/// The right to wait for further locks while holding some. A unit (an atomic command, transaction
+/// or script) that has it never rolls back to get a lock, so it needs no undo log.
+///
+/// Two such units could deadlock, so only one has the right at a time. A unit takes the right while
+/// it holds a stripe, and drops it before it unlocks its last stripe. A unit that holds all stripes
+/// can therefore always get it.
 pub struct Exclusive(Arc<StripeLock>);
 
 impl Drop for Exclusive {
@@ -150,8 +156,8 @@ impl LockSet {
             reservations: Arc::default(),
             key_locks: Arc::default(),
             has: NumberCells::new(NumberSet::all(STRIPES)),
-            visiting: NumberCells::default(),
-            is_visiting: Cell::new(false),
+            latched: NumberCells::default(),
+            holds_latch: Cell::new(false),
             is_unrestricted: Cell::new(true),
             has_excluded_reads: Cell::new(false),
             missed: NumberCells::default(),
@@ -170,8 +176,8 @@ impl LockSet {
             waiter: Arc::default(),
             awaited: Cell::default(),
             has: NumberCells::default(),
-            visiting: NumberCells::default(),
-            is_visiting: Cell::new(false),
+            latched: NumberCells::default(),
+            holds_latch: Cell::new(false),
             is_unrestricted: Cell::new(false),
             has_excluded_reads: Cell::new(false),
             missed: NumberCells::default(),
@@ -179,6 +185,7 @@ impl LockSet {
         }
     }
 
+    /// Whether this worker may access `stripe` now.
     #[inline]
     pub fn has(&self, stripe: usize) -> bool {
         self.has.contains(stripe)
@@ -197,6 +204,7 @@ impl LockSet {
         self.is_unrestricted.set(self.locks.is_none() && self.holds_node());
     }
 
+    /// Returns the stripes that this worker may access now.
     pub fn held(&self) -> NumberSet {
         self.has.get()
     }
@@ -207,16 +215,19 @@ impl LockSet {
         self.locks.as_ref().map(|locks| &locks.stripes[stripe])
     }
 
+    /// Records that a guard has been created. Stripes may be locked only while one exists.
     #[inline]
     pub fn open_guard(&self) {
         self.guards.set(self.guards.get() + 1);
     }
 
+    /// Records that a guard has been dropped. It unlocks nothing.
     #[inline]
     pub fn close_guard(&self) {
         self.guards.set(self.guards.get() - 1);
     }
 
+    /// Whether the current guard is the outermost one, which must unlock the stripes.
     #[inline]
     pub fn has_one_guard(&self) -> bool {
         self.guards.get() == 1
@@ -247,11 +258,11 @@ impl LockSet {
     }
 
     /// Whether a request with `priority` may keep `stripes`, which it has just locked, because none
-    /// is reserved for an earlier request. A guest delays no such request, so only the reservations
-    /// for blocked clients apply to it.
+    /// is reserved for an earlier request. A latched stripe is parked anyway, so using it delays no
+    /// such request. Only the reservations for blocked clients apply there.
     #[inline]
     pub fn is_turn_of(&self, stripes: &NumberSet, priority: Priority) -> bool {
-        let may_use = |stripe| match self.visiting.contains(stripe) {
+        let may_use = |stripe| match self.latched.contains(stripe) {
             true => !self.reservations.is_for_blocked_clients(stripe),
             false => self.reservations.allow(stripe, priority),
         };
@@ -307,7 +318,8 @@ impl LockSet {
         is_locked
     }
 
-    /// Like [`Self::try_lock_in_background`], for work that does without the stripes that it misses.
+    /// Like [`Self::try_lock_in_background`], for work that can skip a stripe. A failure is not
+    /// recorded for [`Self::take_missed`].
     pub fn try_lock_unless_reserved(&self, stripe: usize) -> bool {
         self.has(stripe) || self.reservations.allow(stripe, Priority::LAST) && self.try_lock(stripe)
     }
@@ -334,7 +346,7 @@ impl LockSet {
     #[inline]
     pub fn unlock(&self) {
         if self.is_visiting() {
-            self.end_visit();
+            self.release_latch();
         }
         if let Some(locks) = &self.locks {
             locks.unlock(&self.has);
@@ -345,7 +357,7 @@ impl LockSet {
     /// locked while the task is suspended, and even this worker cannot use them outside that task.
     pub fn park(&self, stripes: &NumberSet) {
         assert!(self.has_all(stripes) && self.has_one_guard(), "only a holder parks stripes");
-        assert!(!self.is_visiting(), "a shared stripe is parked already");
+        assert!(!self.is_visiting(), "a latched stripe is parked already");
         if let Some(locks) = &self.locks {
             stripes.iter().for_each(|stripe| locks.stripes[stripe].park());
         }
@@ -354,26 +366,28 @@ impl LockSet {
 
     /// Gives this worker access to the stripes that an async task keeps locked (has parked), until
     /// [`LockSet::leave`] restores the returned state. Used while the task runs, or when the task
-    /// has lent the stripes to this worker.
+    /// gives this worker access to the stripes.
     pub fn enter(&self, stripes: &NumberSet) -> SavedLockSet {
-        assert!(!self.is_visiting(), "a visit must not outlast the loan that follows it");
+        assert!(!self.is_visiting(), "a latch is held while parked stripes are entered");
         let has = self.has.get();
         self.set_held(has.union(*stripes));
         self.open_guard();
         SavedLockSet { has, entered: *stripes }
     }
 
+    /// Ends the access that [`LockSet::enter`] gave, and releases all latches. The parked stripes
+    /// stay locked.
     pub fn leave(&self, before: &SavedLockSet) {
-        let visited = self.visiting.get();
+        let latched = self.latched.get();
         if self.is_visiting() {
-            self.end_visit();
+            self.release_latch();
         }
         // Unlock the stripes that were locked since `enter`.
         let taken = self.has.get().without(&before.has).without(&before.entered);
         if let Some(locks) = &self.locks {
             locks.unlock(&taken.into());
         }
-        self.set_held(before.has.without(&visited));
+        self.set_held(before.has.without(&latched));
         self.close_guard();
     }
 

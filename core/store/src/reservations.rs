@@ -1,10 +1,12 @@
 //! Reservations of stripes, which give a request that has waited long precedence over newer ones.
 //!
 //! A reservation is not a lock, and no memory safety depends on it. A request checks the
-//! reservations *after* it has locked its stripes, and unlocks them again if it is not its turn. So
-//! a reservation that is made under a stripe's lock binds the next holder of that lock.
+//! reservations *after* it has locked its stripes, and unlocks them again if an earlier request has
+//! reserved one. So a reservation that is made under a stripe's lock binds the next holder of that
+//! lock.
 //!
-//! A request waits for the last ticket in its way, so the end of a ticket wakes only its successor.
+//! If every request waited for the first ticket, the end of that ticket would wake them all. So a
+//! request waits for the last ticket in its way, and a ticket wakes only its successor.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,6 +26,9 @@ impl Priority {
     /// The priority of a request without a ticket, which yields to every reservation.
     pub const LAST: Priority = Priority(u64::MAX);
 }
+
+/// A ticket's priority has its [`TicketKind`] from this bit upwards, and a serial number below.
+const KIND_SHIFT: u32 = 62;
 
 /// The kinds of ticket. Within a kind, earlier tickets go first.
 #[derive(Clone, Copy)]
@@ -68,6 +73,7 @@ impl Reservations {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether no ticket exists, so that nothing is reserved.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.tickets.load(Relaxed) == 0
@@ -83,7 +89,7 @@ impl Reservations {
     /// belongs to those clients, which no read may see.
     #[inline]
     pub fn is_for_blocked_clients(&self, stripe: usize) -> bool {
-        !self.allow(stripe, Priority((TicketKind::Request as u64) << 62))
+        !self.allow(stripe, Priority((TicketKind::Request as u64) << KIND_SHIFT))
     }
 
     /// Returns those of `stripes` that are reserved ahead of a request with `priority`.
@@ -103,8 +109,8 @@ impl Reservations {
         ahead.map(|(ticket, state)| (*ticket, state.awaited)).collect()
     }
 
-    /// Has the last ticket ahead of `priority` that reserves one of `stripes` wake `waiter`. Returns
-    /// `false` if there is none.
+    /// Registers `waiter` with the last ticket ahead of `priority` that reserves one of `stripes`.
+    /// Returns `false` if there is no such ticket.
     pub(super) fn wait_behind(
         &self,
         stripes: &NumberSet,
@@ -116,7 +122,8 @@ impl Reservations {
         last.map(|(_, state)| state.waiters.add(waiter)).is_some()
     }
 
-    /// Has `ticket` wake `waiter`. Returns `false` if it no longer needs any of `stripes`.
+    /// Registers `waiter` with `ticket`. Returns `false` if the ticket no longer needs any of
+    /// `stripes`.
     pub(super) fn wait_for(
         &self,
         ticket: Priority,
@@ -128,7 +135,8 @@ impl Reservations {
         state.map(|state| state.waiters.add(waiter)).is_some()
     }
 
-    /// Adds to `stripes` those of the waiting requests that need any of them, and so on.
+    /// Returns `stripes` together with all stripes of each waiting request that needs one of them,
+    /// transitively.
     pub fn awaited_with(&self, mut stripes: NumberSet) -> NumberSet {
         let all = self.all();
         let awaited = || all.values().map(|state| state.awaited);
@@ -146,7 +154,7 @@ impl Reservations {
     }
 
     fn issue(&self, kind: TicketKind) -> Priority {
-        Priority((kind as u64) << 62 | self.issued.fetch_add(1, Relaxed))
+        Priority((kind as u64) << KIND_SHIFT | self.issued.fetch_add(1, Relaxed))
     }
 
     /// Issues a ticket that ranks before all requests, for a unit that waits while it holds locks.

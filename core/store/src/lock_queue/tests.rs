@@ -129,8 +129,8 @@ proptest! {
     fn every_request_gets_its_locks((workers, clients) in nodes()) {
         // A request may have to reserve the stripes of each other client in turn, and so may the
         // requests ahead of it.
-        let lap: u64 = clients.iter().map(|client| client.hold_steps + 2).sum();
-        let wait_max = clients.len() as u64 * lap;
+        let all_hold_steps: u64 = clients.iter().map(|client| client.hold_steps + 2).sum();
+        let wait_max = clients.len() as u64 * all_hold_steps;
         let mut node = Node::new(workers, clients);
         for _ in 0..2 * wait_max {
             node.advance();

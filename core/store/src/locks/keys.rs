@@ -1,12 +1,17 @@
-//! Key locks: a suspended unit keeps only its own keys from other clients.
+//! Key locks, with which a suspended unit keeps only its own keys from other clients.
 //!
-//! A stripe that has key locks is **shared**. It stays parked, so code that knows only stripes, such
-//! as a snapshot or expiry, waits as for any task. Code that names its keys may **visit** it, one
-//! worker at a time: the locks' holders, and **guests** whose keys are not locked. A visit is part of
-//! the worker's guard, and ends with it. The visit that removes a stripe's last key lock frees it.
+//! A *unit* is a command, transaction or script that runs atomically. If a long one kept its whole
+//! stripes, commands on unrelated keys in those stripes would have to wait for it.
 //!
-//! A worker waits for another's visit only while it has none itself, so there are no deadlocks.
-//! Nothing here is touched until a stripe turns out to be parked.
+//! A stripe that has key locks is *key-locked*. It stays parked, so code that knows only stripes,
+//! such as a snapshot or expiry, waits as for any task. Code that names its keys may take the
+//! stripe's **latch**, which gives one worker short exclusive access. Both the holders of the key
+//! locks and units on other keys do so. A latch is part of the worker's guard, and is released with
+//! it. If the stripe has no key lock left by then, it is unlocked too.
+//!
+//! Two workers would deadlock if each held a latch and waited for the other's. So a worker waits
+//! for a latch only while it holds none. Nothing here is touched until a stripe turns out to be
+//! parked.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -24,12 +29,13 @@ pub struct KeySet {
 }
 
 impl KeySet {
+    /// Returns the stripes that a lock of these keys keeps parked.
     pub fn stripes(&self) -> NumberSet {
         self.stripes
     }
 
-    /// Adds one of `stripes` if the set is empty, so that a request for all stripes waits even for a
-    /// unit without keys.
+    /// Adds one of `stripes` if the set is empty. A unit without keys would otherwise hold no
+    /// stripe, and a request for all stripes would not wait for it.
     pub fn or_one_of(mut self, stripes: NumberSet) -> KeySet {
         if self.stripes.is_empty() {
             self.stripes = stripes.iter().take(1).collect();
@@ -54,7 +60,8 @@ pub struct KeyLockId(Priority);
 /// Why [`LockSet::try_lock_keys`] has failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// Another worker is running a command in one of the stripes. Nothing reports its end.
+    /// Another worker is running a command in one of the stripes. No wake-up follows when it ends,
+    /// so the caller must retry by itself.
     Busy,
     /// A task has parked one of the stripes. Its release will wake this worker.
     Parked,
@@ -65,29 +72,38 @@ pub enum Refusal {
 /// A node's key locks.
 #[derive(Default)]
 pub(super) struct KeyLocks {
-    table: Mutex<Table>,
-    visit_ended: Condvar,
+    table: Mutex<KeyLockTable>,
+    latch_released: Condvar,
 }
 
 #[derive(Default)]
-struct Table {
-    locks: Vec<(KeyLockId, KeySet)>,
-    shared: NumberSet,
-    visited: NumberSet,
-    /// The visited stripes in which a key lock has ended.
+struct KeyLockTable {
+    locks: Vec<KeyLock>,
+    /// The stripes that have key locks.
+    key_locked: NumberSet,
+    /// The key-locked stripes whose latch some worker holds.
+    latched: NumberSet,
+    /// The latched stripes in which a key lock has ended. Their waiters are woken when the latch is
+    /// released.
     unlocked: NumberSet,
-    /// The number of workers that wait for a visit to end.
+    /// The number of workers that wait for a latch.
     waiting: usize,
     /// How many of them hold key locks. They go first, because they may need many stripes at once.
     waiting_holders: usize,
-    /// The workers whose requests depend on key locks, with the stripes of those.
+    /// The workers whose requests depend on key locks, each with the stripes in which those locks
+    /// matter to it.
     waiters: Vec<(Arc<Waiter>, NumberSet)>,
 }
 
-impl Table {
+struct KeyLock {
+    id: KeyLockId,
+    keys: KeySet,
+}
+
+impl KeyLockTable {
     fn keys_of(&mut self, id: KeyLockId) -> &mut KeySet {
-        let lock = self.locks.iter_mut().find(|(own, _)| *own == id);
-        &mut lock.expect("the keys are still locked").1
+        let lock = self.locks.iter_mut().find(|lock| lock.id == id);
+        &mut lock.expect("the keys are still locked").keys
     }
 
     /// Returns the workers to wake when a key lock in `stripes` begins or ends.
@@ -106,8 +122,8 @@ impl Table {
         own: Option<KeyLockId>,
     ) -> bool {
         let others = || {
-            let others = self.locks.iter().filter(|(id, _)| Some(*id) != own);
-            others.map(|(_, keys)| keys).filter(|keys| keys.stripes.meets(stripes))
+            let others = self.locks.iter().filter(|lock| Some(lock.id) != own);
+            others.map(|lock| &lock.keys).filter(|keys| keys.stripes.meets(stripes))
         };
         others().next().is_some()
             && hashes.any(|hash| others().any(|keys| keys.hashes.contains(&hash)))
@@ -115,17 +131,18 @@ impl Table {
 }
 
 impl KeyLocks {
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, KeyLockTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait<'a>(&self, mut table: MutexGuard<'a, Table>) -> MutexGuard<'a, Table> {
+    fn wait<'a>(&self, mut table: MutexGuard<'a, KeyLockTable>) -> MutexGuard<'a, KeyLockTable> {
         table.waiting += 1;
-        let mut table = self.visit_ended.wait(table).unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.latch_released.wait(table).unwrap_or_else(PoisonError::into_inner);
         table.waiting -= 1;
         table
     }
 
+    /// Sets the stripes whose key locks wake `waiter` when they begin or end.
     pub(super) fn set_waiter(&self, waiter: &Arc<Waiter>, stripes: NumberSet) {
         let mut table = self.table();
         table.waiters.retain(|(other, _)| !Arc::ptr_eq(other, waiter));
@@ -134,18 +151,18 @@ impl KeyLocks {
         }
     }
 
-    fn notify(&self, table: &Table) {
+    fn notify(&self, table: &KeyLockTable) {
         if table.waiting > 0 {
-            self.visit_ended.notify_all();
+            self.latch_released.notify_all();
         }
     }
 }
 
 impl LockSet {
-    /// Whether this worker is in a stripe of which some keys may be locked.
+    /// Whether this worker holds a latch. If so, some keys of its stripes may be locked by others.
     #[inline]
     pub fn is_visiting(&self) -> bool {
-        self.is_visiting.get()
+        self.holds_latch.get()
     }
 
     /// Whether this worker holds all stripes, with all their keys.
@@ -156,7 +173,7 @@ impl LockSet {
 
     /// Returns the stripes that have key locks.
     pub fn shared(&self) -> NumberSet {
-        self.key_locks.table().shared
+        self.key_locks.table().key_locked
     }
 
     /// Whether one of the keys with these `hashes`, which are in `stripes`, is locked.
@@ -164,9 +181,9 @@ impl LockSet {
         self.key_locks.table().has_any(stripes, hashes, None)
     }
 
-    /// Adds `stripes` to the current guard for the keys with these `hashes`, and visits the shared
-    /// ones. It ignores the lock `own` and all reservations. After a failure, the guard may have
-    /// some of the stripes.
+    /// Adds `stripes` to the current guard for the keys with these `hashes`, and latches the
+    /// key-locked ones. It ignores the lock `own` and all reservations. After a failure, the guard
+    /// may have some of the stripes.
     pub fn try_lock_keys(
         &self,
         stripes: &NumberSet,
@@ -178,8 +195,8 @@ impl LockSet {
         }
         let mut table = self.key_locks.table();
         let wanted = loop {
-            let wanted = stripes.within(&table.shared).without(&self.visiting.get());
-            let is_busy = wanted.meets(&table.visited);
+            let wanted = stripes.within(&table.key_locked).without(&self.latched.get());
+            let is_busy = wanted.meets(&table.latched);
             match self.is_visiting() {
                 true if is_busy => return Err(Refusal::Busy),
                 false if is_busy || table.waiting_holders > 0 => table = self.key_locks.wait(table),
@@ -189,11 +206,11 @@ impl LockSet {
         if table.has_any(stripes, hashes, own) {
             return Err(Refusal::Locked);
         }
-        self.begin_visit(&mut table, wanted);
+        self.acquire_latch(&mut table, wanted);
         drop(table);
         match stripes.iter().find(|stripe| !self.try_lock(*stripe)) {
             None => Ok(()),
-            // A stripe that has become shared meanwhile may stay parked for long.
+            // A stripe that has become key-locked meanwhile may stay parked for long.
             Some(stripe) if self.shared().contains(stripe) => Err(Refusal::Busy),
             Some(stripe) if self.is_parked(stripe) && self.wait_for_stripe(stripe) => {
                 Err(Refusal::Parked)
@@ -202,38 +219,40 @@ impl LockSet {
         }
     }
 
-    /// Visits the stripes of the lock `id`, as part of the current guard.
+    /// Latches the stripes of the lock `id`, as part of the current guard. Blocks the thread while
+    /// another worker has latched one of them.
     pub fn visit(&self, id: KeyLockId) {
-        assert!(!self.is_visiting(), "a visitor waits for no other");
+        assert!(!self.is_visiting(), "the holder of a latch must not wait for another");
         let mut table = self.key_locks.table();
         let stripes = table.keys_of(id).stripes;
         table.waiting_holders += 1;
-        while stripes.meets(&table.visited) {
+        while stripes.meets(&table.latched) {
             table = self.key_locks.wait(table);
         }
         table.waiting_holders -= 1;
-        self.begin_visit(&mut table, stripes);
+        self.acquire_latch(&mut table, stripes);
     }
 
-    fn begin_visit(&self, table: &mut Table, stripes: NumberSet) {
-        debug_assert!(self.guards.get() > 0, "stripes are visited outside a guard");
-        table.visited = table.visited.union(stripes);
-        self.set_visiting(self.visiting.get().union(stripes));
+    fn acquire_latch(&self, table: &mut KeyLockTable, stripes: NumberSet) {
+        debug_assert!(self.guards.get() > 0, "stripes are latched outside a guard");
+        table.latched = table.latched.union(stripes);
+        self.set_latched(self.latched.get().union(stripes));
         self.set_held(self.held().union(stripes));
     }
 
-    fn set_visiting(&self, stripes: NumberSet) {
-        self.visiting.set(stripes);
-        self.is_visiting.set(!stripes.is_empty());
+    fn set_latched(&self, stripes: NumberSet) {
+        self.latched.set(stripes);
+        self.holds_latch.set(!stripes.is_empty());
     }
 
-    /// Locks `keys`, whose stripes this worker holds. It visits them from now on.
+    /// Locks `keys`, whose stripes this worker holds. From now on, the stripes are parked and this
+    /// worker holds their latches.
     pub fn lock_keys(&self, keys: KeySet) -> KeyLockId {
         let id = KeyLockId(self.reservations.next_priority());
         let mut table = self.key_locks.table();
-        self.share(&mut table, keys.stripes);
+        self.park_and_latch(&mut table, keys.stripes);
         let waiters = table.waiters_of(&keys.stripes);
-        table.locks.push((id, keys));
+        table.locks.push(KeyLock { id, keys });
         drop(table);
         waiters.wake_all();
         id
@@ -242,20 +261,20 @@ impl LockSet {
     /// Adds `keys` to the lock `id`, like [`LockSet::lock_keys`]. Returns how many it has now.
     pub fn lock_more_keys(&self, id: KeyLockId, keys: &[Fingerprint]) -> usize {
         let mut table = self.key_locks.table();
-        self.share(&mut table, keys.iter().map(|key| key.slot.stripe()).collect());
+        self.park_and_latch(&mut table, keys.iter().map(|key| key.slot.stripe()).collect());
         let locked = table.keys_of(id);
         locked.extend(keys.iter().copied());
         locked.hashes.len()
     }
 
-    fn share(&self, table: &mut Table, stripes: NumberSet) {
+    fn park_and_latch(&self, table: &mut KeyLockTable, stripes: NumberSet) {
         assert!(self.has_all(&stripes), "only a holder locks keys");
-        let added = stripes.without(&self.visiting.get());
+        let added = stripes.without(&self.latched.get());
         if let Some(locks) = &self.locks {
             added.iter().for_each(|stripe| locks.stripes[stripe].park());
         }
-        table.shared = table.shared.union(added);
-        self.begin_visit(table, added);
+        table.key_locked = table.key_locked.union(added);
+        self.acquire_latch(table, added);
     }
 
     /// Returns the stripes of the lock `id`.
@@ -263,34 +282,36 @@ impl LockSet {
         self.key_locks.table().keys_of(id).stripes
     }
 
-    /// Removes the lock `id`, whose stripes this worker is visiting. The waiting workers are woken only
-    /// at the end of the visit. While the stripes are still parked, their units could pass a request
-    /// that waits for those stripes, and starve it.
+    /// Removes the lock `id`, whose stripes this worker has latched.
+    ///
+    /// If the waiting workers were woken now, while the stripes are still parked, their units could
+    /// pass a request that waits for those stripes, and starve it. So they are woken only when the
+    /// latch is released.
     pub fn unlock_keys(&self, id: KeyLockId) {
         let mut table = self.key_locks.table();
         let stripes = table.keys_of(id).stripes;
-        table.locks.retain(|(own, _)| *own != id);
+        table.locks.retain(|lock| lock.id != id);
         table.unlocked = table.unlocked.union(stripes);
     }
 
-    /// Exchanges the lock `id`, whose stripes this worker is visiting, for all stripes. Returns
+    /// Exchanges the lock `id`, whose stripes this worker has latched, for all stripes. Returns
     /// whether it could. The caller must then park them.
     pub fn try_widen(&self, id: KeyLockId) -> bool {
-        let has_others = self.key_locks.table().locks.iter().any(|(own, _)| *own != id);
+        let has_others = self.key_locks.table().locks.iter().any(|lock| lock.id != id);
         if has_others || !self.try_lock_all(&NumberSet::FULL) {
             return false;
         }
         let mut table = self.key_locks.table();
         table.locks.clear();
-        table.shared = NumberSet::default();
-        table.visited = NumberSet::default();
+        table.key_locked = NumberSet::default();
+        table.latched = NumberSet::default();
         self.key_locks.notify(&table);
-        self.set_visiting(NumberSet::default());
+        self.set_latched(NumberSet::default());
         true
     }
 
-    /// Has the end of an obstacle to [`LockSet::try_widen`] wake this worker. Returns `false` if it
-    /// has found none.
+    /// Registers this worker to be woken when a lock that makes [`LockSet::try_widen`] fail is
+    /// released. Returns `false` if it finds no such lock.
     pub fn wait_for_all_stripes(&self) -> bool {
         self.wait_for_key_locks(NumberSet::FULL);
         if self.key_locks.table().locks.len() > 1 {
@@ -300,16 +321,18 @@ impl LockSet {
         locked.is_some_and(|stripe| self.wait_for_stripe(stripe))
     }
 
+    /// Releases this worker's latches, and unlocks those of their stripes that have no key lock
+    /// left.
     #[cold]
-    pub(super) fn end_visit(&self) {
-        let stripes = self.visiting.get();
-        self.set_visiting(NumberSet::default());
+    pub(super) fn release_latch(&self) {
+        let stripes = self.latched.get();
+        self.set_latched(NumberSet::default());
         self.set_held(self.held().without(&stripes));
         let mut table = self.key_locks.table();
         let unused =
-            table.locks.iter().fold(stripes, |rest, (_, keys)| rest.without(&keys.stripes));
-        table.shared = table.shared.without(&unused);
-        table.visited = table.visited.without(&stripes);
+            table.locks.iter().fold(stripes, |rest, lock| rest.without(&lock.keys.stripes));
+        table.key_locked = table.key_locked.without(&unused);
+        table.latched = table.latched.without(&stripes);
         self.free(&unused);
         self.key_locks.notify(&table);
         let waiters = table.waiters_of(&table.unlocked.within(&stripes));
@@ -320,15 +343,17 @@ impl LockSet {
 
     /// Whether a unit with `priority` may start in `stripes`, although it may turn out to be long.
     ///
-    /// It may pass an earlier request only while that is waiting for a task anyway, and no unit that
-    /// has passed it before is still running. So short units do not wait for unrelated long ones, and
-    /// a stream of long ones delays a request by only one of them.
+    /// If units never passed an earlier request, short ones would wait for unrelated long ones. If
+    /// they always did, a stream of long ones would starve the request. So a unit may pass a
+    /// request only while that is waiting for a task anyway, and no unit that has passed it before
+    /// is still running. A request is then delayed by only one long unit.
     #[inline]
     pub fn admits_unit(&self, stripes: &NumberSet, priority: Priority) -> bool {
         self.reservations.is_empty() || self.ticket_in_the_way(stripes, priority).is_none()
     }
 
-    /// Returns the last of the requests that such a unit may not pass.
+    /// Returns the ticket of the last request that a unit with `priority` may not pass in
+    /// `stripes`. See [`LockSet::admits_unit`].
     #[cold]
     pub(crate) fn ticket_in_the_way(
         &self,
@@ -336,9 +361,9 @@ impl LockSet {
         priority: Priority,
     ) -> Option<Priority> {
         let may_pass = |ticket: Priority, awaited: &NumberSet| {
-            let is_held_up = awaited.meets(&self.visiting.get()) || self.is_any_parked(awaited);
+            let is_held_up = awaited.meets(&self.latched.get()) || self.is_any_parked(awaited);
             let has_passed =
-                |(id, keys): &(KeyLockId, KeySet)| id.0 > ticket && keys.stripes.meets(awaited);
+                |lock: &KeyLock| lock.id.0 > ticket && lock.keys.stripes.meets(awaited);
             is_held_up && !self.key_locks.table().locks.iter().any(has_passed)
         };
         let ahead = self.reservations.waiting_ahead_of(stripes, priority);
@@ -399,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stripe_is_shared_until_its_last_key_is_unlocked() {
+    fn a_stripe_is_parked_until_its_last_key_is_unlocked() {
         for locks in lock_sets() {
             let is_free = || guarded(&locks, || locks.try_lock_all(&stripe()));
             let first = lock_key(&locks, "first");
@@ -414,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_visitor_checks_each_further_key() {
+    fn the_holder_of_a_latch_checks_each_further_key() {
         for locks in lock_sets() {
             lock_key(&locks, "locked");
             guarded(&locks, || {
@@ -459,9 +484,9 @@ mod tests {
         }
     }
 
-    /// The counter is changed in two steps, so it loses updates unless visits exclude each other.
+    /// The counter is changed in two steps, so it loses updates unless latches exclude each other.
     #[test]
-    fn workers_take_turns_in_a_shared_stripe() {
+    fn one_worker_at_a_time_latches_a_key_locked_stripe() {
         const ROUNDS: u64 = 2000;
         let node = Arc::new(StripeLocks::default());
         let counter = AtomicU64::new(0);
@@ -475,9 +500,9 @@ mod tests {
         std::thread::scope(|scope| {
             for _ in 0..3 {
                 scope.spawn(|| {
-                    let guest = LockSet::new(Arc::clone(&node));
+                    let other = LockSet::new(Arc::clone(&node));
                     for _ in 0..ROUNDS {
-                        guarded(&guest, || try_key(&guest, "free").map(|()| increment())).unwrap();
+                        guarded(&other, || try_key(&other, "free").map(|()| increment())).unwrap();
                     }
                 });
             }

@@ -4,8 +4,9 @@
 //! until it unlocks. The fences are those of Boehm, "Can Seqlocks Get Along with Programming
 //! Language Memory Models?" (2012).
 //!
-//! A release wakes only the first waiting worker. After its attempt, that one
-//! [passes the turn on](StripeLock::pass_on), so a release costs the same however many wait.
+//! Waking all waiting workers would make a release slower the more of them wait. So a release wakes
+//! only the first. After its attempt to lock, that worker [passes the wake-up
+//! on](StripeLock::pass_on).
 //!
 //! This file is compiled twice: with std's atomics for production, and with loom's in `model`.
 
@@ -27,7 +28,8 @@ pub struct StripeLock {
     state: AtomicU8,
     /// Only the holder of the lock writes it.
     version: AtomicU64,
-    /// Unless it is empty, the lock is [`WANTED`], or a woken worker has yet to pass the turn on.
+    /// No waiter may be forgotten. So while this list is not empty, either the lock is [`WANTED`],
+    /// or a woken worker has yet to pass the wake-up on.
     waiters: Mutex<WaitList>,
 }
 
@@ -82,8 +84,8 @@ impl StripeLock {
     /// resumed on another thread. All waiting workers are woken, because they have expected a short
     /// wait, and may have reserved other stripes.
     ///
-    /// This counts as a change. A task's messages may leave before its first write, and a client that
-    /// has received one must not read the old value.
+    /// A task's messages may leave before its first write, and a client that has received one must
+    /// not read the old value. So parking counts as a change, which keeps point reads out.
     pub fn park(&self) {
         self.begin_change();
         if self.state.swap(PARKED, Release) >= WANTED {
@@ -133,11 +135,12 @@ impl StripeLock {
         }
     }
 
-    /// Returns the previous state. If that is just [`PARKED`], the lock was parked while the turn was
-    /// being passed on, and the queued workers have not been told.
+    /// Adds [`WANTED`] unless the lock is free, and returns the previous state. If that is just
+    /// [`PARKED`], the lock was parked while the wake-up was being passed on, and the queued
+    /// workers have not been told.
     fn mark_wanted(&self) -> u8 {
-        let mark = |state| (state != FREE).then_some(state | WANTED);
-        self.state.fetch_update(Relaxed, Relaxed, mark).unwrap_or(FREE)
+        let add_wanted = |state| (state != FREE).then_some(state | WANTED);
+        self.state.fetch_update(Relaxed, Relaxed, add_wanted).unwrap_or(FREE)
     }
 
     fn waiters(&self) -> MutexGuard<'_, WaitList> {
@@ -152,7 +155,8 @@ impl StripeLock {
         if version.is_multiple_of(2) {
             self.version.store(version + 1, Relaxed);
         }
-        // Also if the version was odd, because another thread may have parked the lock.
+        // The fence is needed even if the version was odd, because another thread may have made it
+        // so when it parked the lock.
         fence(Release);
     }
 

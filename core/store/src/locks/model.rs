@@ -88,8 +88,9 @@ fn a_queued_waiter_is_always_woken() {
             let stripe = Stripe::new();
             let waiter = std::sync::Arc::<Waiter>::default();
             assert!(stripe.lock.try_lock());
-            let theirs = (Arc::clone(&stripe), waiter.clone());
-            let waits = thread::spawn(move || theirs.0.lock.wait(&theirs.1));
+            let their_stripe = Arc::clone(&stripe);
+            let their_waiter = waiter.clone();
+            let waits = thread::spawn(move || their_stripe.lock.wait(&their_waiter));
             if parks {
                 stripe.lock.park();
                 assert!(stripe.lock.is_parked());
@@ -101,10 +102,10 @@ fn a_queued_waiter_is_always_woken() {
     }
 }
 
-/// The first of two waiters is woken, and passes its turn on whether or not it has got the lock. A
-/// third worker takes the lock without waiting. The second waiter is never left behind.
+/// The first of two waiters is woken, and passes the wake-up on whether or not it has got the lock.
+/// A third worker takes the lock without waiting. The second waiter is never left behind.
 #[test]
-fn the_turn_reaches_the_next_waiter() {
+fn the_wake_up_reaches_the_next_waiter() {
     loom::model(|| {
         let stripe = Stripe::new();
         let [first, second] = [(); 2].map(|()| std::sync::Arc::<Waiter>::default());
@@ -128,10 +129,10 @@ fn the_turn_reaches_the_next_waiter() {
     });
 }
 
-/// The woken worker parks the lock. The second waiter may be able to run as a guest, so it must learn
-/// of that before the release, also if a third worker begins to wait meanwhile.
+/// The woken worker parks the lock. The second waiter may be able to run on unlocked keys, so it
+/// must learn of that before the release, also if a third worker begins to wait meanwhile.
 #[test]
-fn parking_reaches_a_waiter_that_has_not_had_its_turn() {
+fn parking_reaches_a_waiter_that_has_not_been_woken() {
     loom::model(|| {
         let stripe = Stripe::new();
         let [first, second, third] = [(); 3].map(|()| std::sync::Arc::<Waiter>::default());
@@ -167,11 +168,12 @@ fn validated_read_of_two_stripes_is_atomic() {
         let read = |(lock, value): &(StripeLock, AtomicUsize)| {
             lock.begin_read().map(|version| (version, value.load(Relaxed)))
         };
-        if let [Some(first), Some(second)] = stripes.each_ref().map(read)
-            && stripes[0].0.is_unchanged(first.0)
-            && stripes[1].0.is_unchanged(second.0)
+        if let [Some((first_version, first)), Some((second_version, second))] =
+            stripes.each_ref().map(read)
+            && stripes[0].0.is_unchanged(first_version)
+            && stripes[1].0.is_unchanged(second_version)
         {
-            assert_eq!(first.1, second.1);
+            assert_eq!(first, second);
         }
         writer.join().unwrap();
     });

@@ -7,7 +7,8 @@ use std::sync::{Arc, OnceLock};
 use super::sync::AtomicBool;
 use super::sync::Ordering::{Acquire, Relaxed, Release};
 
-/// A worker, as the locks and tickets that it waits for see it.
+/// A worker's wake-up flag. The locks and tickets that the worker waits for each keep a reference
+/// to it.
 #[derive(Default)]
 #[repr(align(64))]
 pub struct Waiter {
@@ -16,12 +17,13 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// Sets the function that ends the worker's sleep. The worker must check [`Waiter::is_woken`]
-    /// after it has announced a sleep.
+    /// Sets the function that ends the worker's sleep. A wake-up that comes just before the sleep
+    /// would be lost, so the worker must check [`Waiter::is_woken`] after it has announced a sleep.
     pub fn set_interrupt(&self, interrupt: impl Fn() + Send + Sync + 'static) {
         assert!(self.interrupt.set(Box::new(interrupt)).is_ok(), "a waiter has one worker");
     }
 
+    /// Sets the flag and, unless it was set already, interrupts the worker's sleep.
     pub fn wake(&self) {
         let was_woken = self.is_woken.swap(true, Release);
         if !was_woken && let Some(interrupt) = self.interrupt.get() {
@@ -29,6 +31,7 @@ impl Waiter {
         }
     }
 
+    /// Whether the flag is set. Unlike [`Waiter::take_woken`], this leaves it set.
     #[inline]
     pub fn is_woken(&self) -> bool {
         self.is_woken.load(Relaxed)
@@ -64,7 +67,8 @@ impl WaitList {
         (!self.is_empty()).then(|| self.0.remove(0))
     }
 
-    /// Call it after unlocking the list, because a woken thread may preempt this one.
+    /// Wakes all the workers. A woken thread may preempt this one, so unlock the mutex that
+    /// protected the list first.
     pub fn wake_all(self) {
         self.0.iter().for_each(|waiter| waiter.wake());
     }

@@ -1,7 +1,8 @@
 //! Registers a worker with whatever its requests wait for, so that no other release wakes it.
 //!
 //! Each request waits for one thing: a lock that is held, or the last ticket ahead of it. A request
-//! that may become a guest also waits for changes of the key locks in its stripes.
+//! that may be able to latch its stripes ([`super::keys`]) also waits for changes of the key locks
+//! in its stripes.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::number_set::NumberSet;
 pub struct Awaited {
     pub stripes: NumberSet,
     pub exclusive: bool,
-    /// The stripes whose key locks it follows.
+    /// The stripes in which a key lock wakes the worker when it begins or ends.
     pub key_locks: NumberSet,
 }
 
@@ -34,7 +35,8 @@ impl LockSet {
         self.exclusive.is_held()
     }
 
-    /// Has a release of `stripe` wake this worker. Returns `false` if it is free.
+    /// Registers this worker to be woken when `stripe` is released. Returns `false` if the stripe
+    /// is free.
     pub(crate) fn wait_for_stripe(&self, stripe: usize) -> bool {
         let mut awaited = self.awaited.get();
         awaited.stripes.insert(stripe);
@@ -48,8 +50,8 @@ impl LockSet {
         self.exclusive.wait(&self.waiter)
     }
 
-    /// Has each key lock that begins or ends in `stripes` wake this worker. Returns `false` if that
-    /// was not so already, in which case the worker may have missed one.
+    /// Registers this worker to be woken whenever a key lock begins or ends in `stripes`. Returns
+    /// `false` if it was not registered for all of them yet, and so may have missed a change.
     pub(crate) fn wait_for_key_locks(&self, stripes: NumberSet) -> bool {
         let awaited = self.awaited.get();
         let was_waiting = awaited.key_locks.has_all(&stripes);
@@ -61,8 +63,9 @@ impl LockSet {
         was_waiting
     }
 
-    /// Ends the registrations that are not `still` needed. Call it after every attempt that a
-    /// wake-up has caused, because the workers behind this one are waiting for their turn.
+    /// Ends the registrations that are not `still` needed. A release wakes only the first worker,
+    /// and the others would sleep forever unless that one passed the wake-up on. So call this after
+    /// every attempt that a wake-up has caused.
     pub(crate) fn keep_waiting_for(&self, still: Awaited) {
         let before = self.awaited.get();
         let leaving = |stays: bool| (!stays).then_some(&self.waiter);
