@@ -158,19 +158,19 @@ impl Buckets {
     }
 
     /// Probes the hash buckets for the first word (entry pointer) whose tag matches the key hash
-    /// `position` and for which `is_it` returns `true`.
+    /// `position` and for which `is_match` returns `true`.
     #[inline(always)]
     pub(super) fn find<'a>(
         &'a self,
         position: u32,
-        mut is_it: impl FnMut(&'a Word) -> bool,
+        mut is_match: impl FnMut(&'a Word) -> bool,
     ) -> Option<WordLocation> {
         let (mut bucket, mut wanted) = self.home_and_match(position);
         for _ in 0..self.reach() {
             let here = &self.buckets[bucket];
             for (index, word) in here.0.iter().enumerate() {
                 let bits = word.get();
-                if bits & MATCH == wanted && bits != 0 && is_it(word) {
+                if bits & MATCH == wanted && bits != 0 && is_match(word) {
                     return Some(WordLocation { bucket: bucket as u16, word: index as u16 });
                 }
             }
@@ -359,7 +359,7 @@ impl Buckets {
 
     /// Returns the memory address and length of the hash bucket array, for prefetching.
     #[inline]
-    pub(super) fn whereabouts(&self) -> BucketAddress {
+    pub(super) fn bucket_address(&self) -> BucketAddress {
         BucketAddress { first: self.buckets.as_ptr(), count: self.buckets.len() }
     }
 

@@ -471,8 +471,8 @@ impl Database {
         assert!(self.captured.is_empty(), "a snapshot is already in progress");
         self.stripes.phase = !self.stripes.phase;
         for stripe in self.stripes.own_used() {
-            let (data, sums) = self.stripes.get_or_create(stripe);
-            if let Some(progress) = data.begin_capture(number, options, clock, sums.len.get()) {
+            let (data, counters) = self.stripes.get_or_create(stripe);
+            if let Some(progress) = data.begin_capture(number, options, clock, counters.len.get()) {
                 self.captured.push(CapturedStripe { stripe, progress, is_open: false });
             }
         }

@@ -127,10 +127,10 @@ impl Database {
 
     /// Calls `f` to change how the value of `key` is stored, but not what it is.
     fn rearrange<R>(&mut self, key: &Key, f: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
-        let (data, beside) = self.used_stripe_mut(key.slot)?;
+        let (data, context) = self.used_stripe_mut(key.slot)?;
         let place = data.place_of(key)?;
         let mut result = None;
-        data.update_and_count(beside, key.slot, place, |entry| {
+        data.update_and_count(context, key.slot, place, |entry| {
             let _scope = Scope::data();
             result = Some(f(entry));
         });

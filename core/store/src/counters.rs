@@ -209,13 +209,13 @@ mod tests {
 
     #[test]
     fn next_expiry_defaults_to_never_and_round_trips() {
-        let sums = StripeCounters::default();
-        assert_eq!(sums.next_expiry(), i64::MAX);
+        let counters = StripeCounters::default();
+        assert_eq!(counters.next_expiry(), i64::MAX);
         for at in [5, i64::MIN, 7, 0] {
-            sums.set_next_expiry(at);
-            assert_eq!(sums.next_expiry(), at);
-            sums.expires_at(at);
-            assert_eq!(sums.next_expiry(), at);
+            counters.set_next_expiry(at);
+            assert_eq!(counters.next_expiry(), at);
+            counters.expires_at(at);
+            assert_eq!(counters.next_expiry(), at);
         }
     }
 }

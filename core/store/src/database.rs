@@ -158,26 +158,26 @@ impl Database {
 
     /// Returns the database's number of keys in the stripes that this worker owns.
     pub fn len(&self) -> usize {
-        self.stripes.own_sums().map(|sums| sums.len.get()).sum()
+        self.stripes.own_counters().map(|counters| counters.len.get()).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.stripes.own_sums().all(|sums| sums.len.get() == 0)
+        self.stripes.own_counters().all(|counters| counters.len.get() == 0)
     }
 
     /// Returns the database's number of keys with a TTL in the stripes that this worker owns.
     pub fn expiring_len(&self) -> usize {
-        self.stripes.own_sums().map(|sums| sums.expiring.get()).sum()
+        self.stripes.own_counters().map(|counters| counters.expiring.get()).sum()
     }
 
     /// Returns the number of entries in a stripe. With `expiring_only`, counts only those with a
     /// TTL.
     #[inline]
     pub fn stripe_len(&self, stripe: usize, expiring_only: bool) -> usize {
-        let len = |sums: &StripeCounters| {
-            if expiring_only { sums.expiring.get() } else { sums.len.get() }
+        let len = |counters: &StripeCounters| {
+            if expiring_only { counters.expiring.get() } else { counters.len.get() }
         };
-        self.stripes.sums(stripe).map_or(0, len)
+        self.stripes.counters(stripe).map_or(0, len)
     }
 
     /// Iterates over all stripes, owned or not, whose [`Self::stripe_len`] is not 0. Yields each
@@ -233,12 +233,12 @@ impl Database {
 
     /// Returns the bytes used by the entries of the owned stripes, including their values.
     pub fn entry_bytes(&self) -> usize {
-        self.stripes.own_sums().map(|sums| sums.entry_bytes.get()).sum()
+        self.stripes.own_counters().map(|counters| counters.entry_bytes.get()).sum()
     }
 
     /// Returns the bytes used by the hash tables of the owned stripes.
     pub fn table_bytes(&self) -> usize {
-        self.stripes.own_sums().map(|sums| sums.table_bytes.get()).sum()
+        self.stripes.own_counters().map(|counters| counters.table_bytes.get()).sum()
     }
 
     /// Returns the bytes used by the entries and hash tables of the owned stripes.
@@ -254,17 +254,17 @@ impl Database {
     /// Returns the number of hash keys that have fields with a TTL, in the stripes that this worker
     /// owns.
     pub fn field_expiries(&self) -> usize {
-        self.stripes.own_sums().map(|sums| sums.field_expiries.get()).sum()
+        self.stripes.own_counters().map(|counters| counters.field_expiries.get()).sum()
     }
 
     /// Returns the counts of the owned stripes, from one pass over them.
     pub fn totals(&self) -> DatabaseTotals {
-        self.stripes.own_sums().fold(DatabaseTotals::default(), DatabaseTotals::with)
+        self.stripes.own_counters().fold(DatabaseTotals::default(), DatabaseTotals::with)
     }
 
     /// Returns the number of streams that need RDB 14, in the stripes that this worker owns.
     pub fn extended_streams(&self) -> usize {
-        self.stripes.own_sums().map(|sums| sums.extended_streams.get()).sum()
+        self.stripes.own_counters().map(|counters| counters.extended_streams.get()).sum()
     }
 
     // --- Access by key ---
@@ -284,12 +284,16 @@ impl Database {
     /// Whether any hash in the key's stripe has fields with a TTL.
     #[inline]
     pub fn may_expire_fields(&self, key: &Key<'_>) -> bool {
-        self.stripes.sums(key.slot.stripe()).is_some_and(|sums| sums.field_expiries.get() > 0)
+        self.stripes
+            .counters(key.slot.stripe())
+            .is_some_and(|counters| counters.field_expiries.get() > 0)
     }
 
     /// Whether the key's stripe has any key that this replica must expire itself.
     pub fn has_own_expiries(&self, key: &Key<'_>) -> bool {
-        self.stripes.sums(key.slot.stripe()).is_some_and(|sums| sums.own_expiries.get() > 0)
+        self.stripes
+            .counters(key.slot.stripe())
+            .is_some_and(|counters| counters.own_expiries.get() > 0)
     }
 
     /// Returns the database's number of keys in a hash slot.
@@ -343,8 +347,8 @@ impl Database {
     /// Returns the stripe of a slot for modification, allocating it if necessary.
     #[inline]
     fn stripe_mut(&mut self, slot: Slot) -> (&mut StripeData, StripeContext<'_>) {
-        let (data, sums) = self.stripes.get_or_create(slot.stripe());
-        (data, StripeContext { hasher: &self.hasher, sums })
+        let (data, counters) = self.stripes.get_or_create(slot.stripe());
+        (data, StripeContext { hasher: &self.hasher, counters })
     }
 
     /// Like [`Self::stripe_mut`], but returns `None` instead of allocating a stripe that never had
@@ -354,8 +358,8 @@ impl Database {
         &mut self,
         slot: Slot,
     ) -> Option<(&mut StripeData, StripeContext<'_>)> {
-        let (data, sums) = self.stripes.get_mut(slot.stripe())?;
-        Some((data, StripeContext { hasher: &self.hasher, sums }))
+        let (data, counters) = self.stripes.get_mut(slot.stripe())?;
+        Some((data, StripeContext { hasher: &self.hasher, counters }))
     }
 
     /// Stores a string, replacing any existing value, with the access clock (LRU time or LFU
@@ -378,13 +382,13 @@ impl Database {
         is_expired: impl FnOnce(i64) -> bool,
     ) -> PreviousKeyState {
         self.before_change(key, true);
-        let (data, beside) = self.stripe_mut(key.slot);
+        let (data, context) = self.stripe_mut(key.slot);
         let place = data.place_of(key);
         let access = access(OldAccess { data, slot: key.slot, place });
         let Some(place) = place else {
             let entry = OwnedEntry::string(key.bytes, value, expiry.after(None), access);
-            data.insert_new(beside, key, entry);
-            self.stripes.tell(key.slot);
+            data.insert_new(context, key, entry);
+            self.stripes.publish_slot_buckets(key.slot);
             return PreviousKeyState::Absent;
         };
         data.hand_over(key.slot, place);
@@ -395,7 +399,7 @@ impl Database {
             if old_expiry.is_some_and(is_expired) {
                 return PreviousKeyState::Expired;
             }
-            data.update(beside, key.slot, place, |entry, _| {
+            data.update(context, key.slot, place, |entry, _| {
                 entry.set_string(value, expiry.after(old_expiry), access);
             });
         }
@@ -457,15 +461,15 @@ impl Database {
         create: impl FnOnce() -> OwnedEntry,
     ) -> TableLocation {
         self.before_change(key, true);
-        let (data, beside) = self.stripe_mut(key.slot);
+        let (data, context) = self.stripe_mut(key.slot);
         match data.place_of(key) {
             Some(place) => {
-                data.update(beside, key.slot, place, |entry, _| update(entry));
+                data.update(context, key.slot, place, |entry, _| update(entry));
                 place
             }
             None => {
-                let place = data.insert_new(beside, key, create());
-                self.stripes.tell(key.slot);
+                let place = data.insert_new(context, key, create());
+                self.stripes.publish_slot_buckets(key.slot);
                 place
             }
         }
@@ -480,9 +484,9 @@ impl Database {
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> Option<R> {
         self.before_change(key, false);
-        let (data, beside) = self.used_stripe_mut(key.slot)?;
+        let (data, context) = self.used_stripe_mut(key.slot)?;
         let place = data.place_of(key)?;
-        Some(data.update(beside, key.slot, place, f))
+        Some(data.update(context, key.slot, place, f))
     }
 
     /// Sets or clears a key's expiry time. Returns whether the key exists.
@@ -504,26 +508,26 @@ impl Database {
         if let Some(feed) = &mut self.feed {
             feed.record(entry.get(), false);
         }
-        let (data, beside) = self.stripe_mut(key.slot);
-        let old = data.insert(beside, key, entry);
-        self.stripes.tell(key.slot);
+        let (data, context) = self.stripe_mut(key.slot);
+        let old = data.insert(context, key, entry);
+        self.stripes.publish_slot_buckets(key.slot);
         old
     }
 
     /// Like [`Database::insert`], for the entries of a snapshot. Ringfort's, and those of a cluster,
     /// arrive slot by slot, so each table can start at about its final size.
     pub fn insert_loaded(&mut self, key: &Key<'_>, entry: OwnedEntry) -> Option<OwnedEntry> {
-        let (data, beside) = self.stripe_mut(key.slot);
-        data.stripe.reserve_like_neighbors(beside.sums, key.slot);
+        let (data, context) = self.stripe_mut(key.slot);
+        data.stripe.reserve_like_neighbors(context.counters, key.slot);
         self.insert(key, entry)
     }
 
     /// Removes a key's entry and returns it.
     pub fn remove(&mut self, key: &Key<'_>) -> Option<OwnedEntry> {
         self.before_change(key, true);
-        let (data, beside) = self.used_stripe_mut(key.slot)?;
-        let removed = data.remove(beside, key);
-        self.stripes.tell(key.slot);
+        let (data, context) = self.used_stripe_mut(key.slot)?;
+        let removed = data.remove(context, key);
+        self.stripes.publish_slot_buckets(key.slot);
         removed
     }
 
@@ -558,11 +562,11 @@ impl Database {
                 continue;
             }
             self.record_merge(&other, stripe);
-            let (theirs, their_sums) = other.stripes.get_or_create(stripe);
-            let (data, sums) = self.stripes.get_or_create(stripe);
-            let beside = StripeContext { hasher: &self.hasher, sums };
-            data.absorb(beside, std::mem::take(theirs), their_sums);
-            their_sums.copy_counts_from(&StripeCounters::default());
+            let (theirs, their_counters) = other.stripes.get_or_create(stripe);
+            let (data, counters) = self.stripes.get_or_create(stripe);
+            let context = StripeContext { hasher: &self.hasher, counters };
+            data.absorb(context, std::mem::take(theirs), their_counters);
+            their_counters.copy_counts_from(&StripeCounters::default());
             self.stripes.publish_stripe_buckets(stripe);
         }
     }
@@ -584,11 +588,11 @@ impl Database {
         std::mem::swap(&mut self.captured, &mut other.captured);
         let (own, used) = (self.stripes.own, self.stripes.used().union(other.stripes.used()));
         for stripe in used.iter().filter(|stripe| own.has(*stripe)) {
-            let (data, sums) = self.stripes.get_or_create(stripe);
-            let (theirs, their_sums) = other.stripes.get_or_create(stripe);
+            let (data, counters) = self.stripes.get_or_create(stripe);
+            let (theirs, their_counters) = other.stripes.get_or_create(stripe);
             (data.journals, theirs.journals) = (None, None);
             std::mem::swap(data, theirs);
-            sums.exchange(their_sums);
+            counters.exchange(their_counters);
             self.stripes.publish_stripe_buckets(stripe);
             other.stripes.publish_stripe_buckets(stripe);
         }
@@ -607,8 +611,8 @@ impl Database {
         self.record_replacement();
         let (mut all, mut detached) = (0, DetachedTables::default());
         for number in self.stripes.own_used() {
-            let (data, sums) = self.stripes.get_or_create(number);
-            let len = sums.len.get();
+            let (data, counters) = self.stripes.get_or_create(number);
+            let len = counters.len.get();
             if len == 0 {
                 continue;
             }
@@ -619,7 +623,7 @@ impl Database {
                 capture.handle_flush(omits, || detached.share(&mut stripe, data.phase));
             }
             detached.add(stripe);
-            sums.copy_counts_from(&StripeCounters::default());
+            counters.copy_counts_from(&StripeCounters::default());
             self.stripes.publish_stripe_buckets(number);
         }
         (all, detached)
@@ -627,19 +631,19 @@ impl Database {
 
     /// Returns the key of a hash in memory with a field that expired before `now`, if any.
     pub fn field_due(&self, now: i64) -> Option<&[u8]> {
-        let mut indexes = self.own_indexes(|sums| sums.field_expiries.get());
+        let mut indexes = self.own_indexes(|counters| counters.field_expiries.get());
         indexes.find_map(|keys| keys.field_expiries.due(now))
     }
 
     /// Returns a key that expired before `now` and that this replica must delete itself, if any.
     pub fn own_expiry_due(&self, now: i64) -> Option<&[u8]> {
-        let mut indexes = self.own_indexes(|sums| sums.own_expiries.get());
+        let mut indexes = self.own_indexes(|counters| counters.own_expiries.get());
         indexes.find_map(|keys| keys.own_expiries.due(now))
     }
 
     /// Returns the cold hashes with a field that expired before `now`.
     pub fn cold_fields_due(&self, now: i64) -> impl Iterator<Item = EntryRef<'_>> {
-        let indexes = self.own_indexes(|sums| sums.field_expiries.get());
+        let indexes = self.own_indexes(|counters| counters.field_expiries.get());
         let names = indexes.flat_map(move |keys| keys.field_expiries.cold_due(now));
         names.filter_map(|name| self.get(&self.hasher().key(name)))
     }
@@ -651,7 +655,7 @@ impl Database {
     ) -> impl Iterator<Item = &ExpiryIndexes> {
         let stripes = &self.stripes;
         let may_have = move |stripe: &usize| {
-            stripes.sums(*stripe).is_some_and(|sums| count(sums) > 0)
+            stripes.counters(*stripe).is_some_and(|counters| count(counters) > 0)
                 && stripes.lock_set().try_lock_in_background(*stripe)
         };
         let candidates = stripes.own_used().filter(may_have);
@@ -742,8 +746,8 @@ impl Database {
     /// expires. `is_own` is true if the write came from one of its own clients, not from the
     /// primary.
     pub fn note_own_expiry(&mut self, key: &Key<'_>, is_own: bool) {
-        if let Some((data, beside)) = self.used_stripe_mut(key.slot) {
-            data.note_own_expiry(beside.sums, key, is_own);
+        if let Some((data, context)) = self.used_stripe_mut(key.slot) {
+            data.note_own_expiry(context.counters, key, is_own);
         }
     }
 
@@ -751,9 +755,9 @@ impl Database {
     /// primary expires all keys.
     pub fn forget_own_expiries(&mut self) {
         for stripe in self.stripes.own_used() {
-            let (data, sums) = self.stripes.get_or_create(stripe);
+            let (data, counters) = self.stripes.get_or_create(stripe);
             if let Some(due_keys) = &mut data.stripe.due_keys {
-                due_keys.change(sums, |due| due.own_expiries = Default::default());
+                due_keys.change(counters, |due| due.own_expiries = Default::default());
             }
         }
     }
@@ -780,7 +784,7 @@ impl Database {
     /// CPU cache, and returns it for the last stage. `guard` comes from [`Self::epoch_guard`].
     #[inline(always)]
     pub fn prefetch_bucket<'a>(&'a self, key: &Key<'_>, guard: &'a EpochGuard) -> HomeBucket<'a> {
-        let (buckets, position) = self.stripes.whereabouts(key, guard);
+        let (buckets, position) = self.stripes.bucket_address(key, guard);
         // SAFETY: the epoch guard was taken before the buckets' address was read, and this worker
         // changes no table while `self` is borrowed.
         unsafe { buckets.prefetch(position) }
@@ -815,10 +819,10 @@ impl Database {
     pub fn measure(&mut self) {
         self.copies = None;
         self.stripes.refresh();
-        let add = |(bytes, len), sums: &StripeCounters| {
-            (bytes + sums.entry_bytes.get(), len + sums.len.get())
+        let add = |(bytes, len), counters: &StripeCounters| {
+            (bytes + counters.entry_bytes.get(), len + counters.len.get())
         };
-        let (bytes, len): (usize, usize) = self.stripes.own_sums().fold((0, 0), add);
+        let (bytes, len): (usize, usize) = self.stripes.own_counters().fold((0, 0), add);
         if let Some(average) = bytes.checked_div(len) {
             self.prefetch_bytes = average.clamp(1, 256) - 1;
         }
@@ -827,8 +831,9 @@ impl Database {
     #[cfg(any(test, feature = "testing"))]
     pub fn check_invariants(&self) {
         for stripe in self.stripes.own_used() {
-            let (data, sums) = self.stripes.get(stripe).zip(self.stripes.sums(stripe)).unwrap();
-            data.check_invariants(StripeContext { hasher: &self.hasher, sums });
+            let (data, counters) =
+                self.stripes.get(stripe).zip(self.stripes.counters(stripe)).unwrap();
+            data.check_invariants(StripeContext { hasher: &self.hasher, counters });
         }
     }
 }

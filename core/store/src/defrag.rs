@@ -47,7 +47,7 @@ impl Database {
                 report(entry.key());
             }
         });
-        self.stripes.tell(slot);
+        self.stripes.publish_slot_buckets(slot);
         rest.map_or(Cursor::at_slot(number + 1), |position| Cursor::at(number, position))
     }
 

@@ -49,8 +49,8 @@ impl DetachedTables {
             if left == 0 {
                 return true;
             }
-            let sorted = captured.lock().sort_segment();
-            match sorted {
+            let sifted = captured.lock().sift_segment();
+            match sifted {
                 Some(count) => left = left.saturating_sub(count),
                 None => drop(self.captured.pop()),
             }
@@ -92,7 +92,7 @@ impl CapturedTables {
     /// it has examined, or `None` if none are left.
     pub(super) fn take_some(&self, count: usize) -> Option<(Vec<OwnedEntry>, usize)> {
         let mut remains = self.lock();
-        let examined = if remains.needed.is_empty() { remains.sort_segment()? } else { 0 };
+        let examined = if remains.needed.is_empty() { remains.sift_segment()? } else { 0 };
         let first = remains.needed.len().saturating_sub(count);
         Some((remains.needed.drain(first..).collect(), examined))
     }
@@ -105,7 +105,7 @@ impl CapturedTables {
 impl Remains {
     /// Frees a segment with the entries that the snapshot does not need. Returns its number of
     /// entries, or `None` if no segment is left.
-    fn sort_segment(&mut self) -> Option<usize> {
+    fn sift_segment(&mut self) -> Option<usize> {
         loop {
             if let Some(mut segment) = self.tables.last_mut()?.pop_segment() {
                 let (count, entries) = (segment.len(), segment.take_all().into_iter());

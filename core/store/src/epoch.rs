@@ -291,9 +291,9 @@ mod tests {
 
     use super::*;
 
-    struct Tells(Arc<AtomicUsize>);
+    struct CountsDrops(Arc<AtomicUsize>);
 
-    impl Drop for Tells {
+    impl Drop for CountsDrops {
         fn drop(&mut self) {
             self.0.fetch_add(1, SeqCst);
         }
@@ -301,29 +301,31 @@ mod tests {
 
     #[test]
     fn retired_memory_is_freed_after_earlier_guards_are_dropped() {
-        let (looking, looked) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
-        let theirs = (Arc::clone(&looking), Arc::clone(&looked));
+        let guard_taken = Arc::new(Barrier::new(2));
+        let checked = Arc::new(Barrier::new(2));
+        let their_guard_taken = Arc::clone(&guard_taken);
+        let their_checked = Arc::clone(&checked);
         let other = std::thread::spawn(move || {
             let epoch_guard = EpochGuard::begin();
-            theirs.0.wait();
-            theirs.1.wait();
+            their_guard_taken.wait();
+            their_checked.wait();
             drop(epoch_guard);
             // A guard taken later does not protect memory that was retired earlier.
             let _guard = EpochGuard::begin();
-            theirs.0.wait();
-            theirs.1.wait();
+            their_guard_taken.wait();
+            their_checked.wait();
         });
         let freed = Arc::new(AtomicUsize::new(0));
-        looking.wait();
+        guard_taken.wait();
         enable();
-        retire(Tells(Arc::clone(&freed)), 0);
+        retire(CountsDrops(Arc::clone(&freed)), 0);
         collect();
         assert_eq!(freed.load(SeqCst), 0);
-        looked.wait();
-        looking.wait();
+        checked.wait();
+        guard_taken.wait();
         collect();
         assert_eq!(freed.load(SeqCst), 1);
-        looked.wait();
+        checked.wait();
         other.join().unwrap();
     }
 }

@@ -66,8 +66,8 @@ impl ExpiryStep {
 /// Returns the number of keys that a scan of a stripe aims to put in the active expiry queue. A
 /// scan also reads the buckets of keys without a TTL, so it queues a larger share if those are the
 /// majority.
-fn target_len(sums: &StripeCounters) -> usize {
-    (sums.expiring.get() / 8).max(sums.len.get() / 64).max(16)
+fn target_len(counters: &StripeCounters) -> usize {
+    (counters.expiring.get() / 8).max(counters.len.get() / 64).max(16)
 }
 
 /// Tells a stripe's active expiry queue that an entry of hash table number `table` expires at `at`.
@@ -76,28 +76,36 @@ fn target_len(sums: &StripeCounters) -> usize {
 #[inline]
 pub(super) fn schedule(
     stripe: &mut StripeTables,
-    sums: &StripeCounters,
+    counters: &StripeCounters,
     table: usize,
     at: i64,
     position: impl FnOnce(&StripeTables) -> u32,
 ) {
-    sums.expires_at(at);
+    counters.expires_at(at);
     if stripe.expiry_queue.as_ref().is_some_and(|queue| at < queue.horizon) {
         let position = position(stripe);
-        enqueue(stripe, sums, table, position, at);
+        enqueue(stripe, counters, table, position, at);
     }
 }
 
 #[inline(never)]
-fn enqueue(stripe: &mut StripeTables, sums: &StripeCounters, table: usize, position: u32, at: i64) {
+fn enqueue(
+    stripe: &mut StripeTables,
+    counters: &StripeCounters,
+    table: usize,
+    position: u32,
+    at: i64,
+) {
     let bytes = stripe.expiry_queue_bytes();
     match &mut stripe.expiry_queue {
-        Some(queue) if queue.items.len() < 3 * target_len(sums) => queue.push(table, position, at),
+        Some(queue) if queue.items.len() < 3 * target_len(counters) => {
+            queue.push(table, position, at)
+        }
         // These writes have overfilled the queue, so drop it. They amortise the cost of another
         // scan.
         queue => *queue = None,
     }
-    sums.table_bytes.change(bytes, stripe.expiry_queue_bytes());
+    counters.table_bytes.change(bytes, stripe.expiry_queue_bytes());
 }
 
 /// Runs active expiry on one stripe: moves its expired entries to `step.removed`. Finds them
@@ -106,29 +114,29 @@ fn enqueue(stripe: &mut StripeTables, sums: &StripeCounters, table: usize, posit
 pub(super) fn expire(
     stripe: &mut StripeTables,
     hasher: &Hasher,
-    sums: &StripeCounters,
+    counters: &StripeCounters,
     step: &mut ExpiryStep,
 ) -> bool {
     let bytes = stripe.expiry_queue_bytes();
     let mut queue = stripe.expiry_queue.take().and_then(|mut queue| {
         let is_current = queue.scan.is_some() || queue.horizon >= step.now;
-        (is_current && queue.serve(stripe, hasher, sums, step)).then_some(queue)
+        (is_current && queue.serve(stripe, hasher, counters, step)).then_some(queue)
     });
     let mut is_done = true;
-    if queue.is_none() && sums.expiring.get() == 0 {
-        sums.set_next_expiry(i64::MAX);
+    if queue.is_none() && counters.expiring.get() == 0 {
+        counters.set_next_expiry(i64::MAX);
     } else {
-        let queue = queue.get_or_insert_with(|| ExpiryQueue::new(stripe, sums, step));
-        queue.continue_scan(stripe, hasher, sums, step);
+        let queue = queue.get_or_insert_with(|| ExpiryQueue::new(stripe, counters, step));
+        queue.continue_scan(stripe, hasher, counters, step);
         // If the horizon passed during the scan, continue in the next pass, so other stripes get a
         // turn.
         is_done = queue.scan.is_none() && queue.next_time() >= step.now.min(queue.horizon);
         if queue.scan.is_none() {
-            sums.set_next_expiry(queue.next_time());
+            counters.set_next_expiry(queue.next_time());
         }
     }
     stripe.expiry_queue = queue;
-    sums.table_bytes.change(bytes, stripe.expiry_queue_bytes());
+    counters.table_bytes.change(bytes, stripe.expiry_queue_bytes());
     is_done
 }
 
@@ -138,10 +146,10 @@ impl ExpiryQueue {
     /// entries with a TTL.
     fn new(
         stripe: &StripeTables,
-        sums: &StripeCounters,
+        counters: &StripeCounters,
         step: &mut ExpiryStep,
     ) -> Box<ExpiryQueue> {
-        let (expiring, target) = (sums.expiring.get(), target_len(sums));
+        let (expiring, target) = (counters.expiring.get(), target_len(counters));
         let mut horizon = i64::MAX;
         if target < expiring {
             let mut times = Vec::with_capacity(SAMPLE_WINDOWS * WINDOW_ENTRIES);
@@ -200,7 +208,7 @@ impl ExpiryQueue {
         &mut self,
         stripe: &mut StripeTables,
         hasher: &Hasher,
-        sums: &StripeCounters,
+        counters: &StripeCounters,
         step: &mut ExpiryStep,
     ) -> bool {
         let (now, positions) = (step.now, stripe.positions(hasher));
@@ -220,7 +228,7 @@ impl ExpiryQueue {
                 at < now
             };
             while let Some(place) = stripe.tables[table].find_by(position, &mut is_due) {
-                let entry = stripe.change(sums, table, |table| table.remove(place, positions));
+                let entry = stripe.change(counters, table, |table| table.remove(place, positions));
                 step.removed.push(entry);
             }
             if renewed_at <= self.origin() {
@@ -240,7 +248,7 @@ impl ExpiryQueue {
         &mut self,
         stripe: &mut StripeTables,
         hasher: &Hasher,
-        sums: &StripeCounters,
+        counters: &StripeCounters,
         step: &mut ExpiryStep,
     ) {
         let positions = stripe.positions(hasher);
@@ -252,7 +260,7 @@ impl ExpiryQueue {
                     self.push(number, positions.of(entry.key()), at);
                 }
             };
-            let next = stripe.change(sums, number, |table| {
+            let next = stripe.change(counters, number, |table| {
                 table.expire_segment(from, positions, step, &mut note)
             });
             self.scan = match next {

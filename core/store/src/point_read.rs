@@ -198,11 +198,11 @@ impl Copies {
 
     #[inline]
     fn index_of(&self, key: &Key<'_>) -> Option<usize> {
-        let is_it = |index: &usize| {
+        let is_match = |index: &usize| {
             let copied = &self.keys[*index];
             copied.hash == key.hash && copied.argument == key.bytes.as_ptr().addr()
         };
-        let index = (self.next.get()..self.keys.len()).chain(0..self.next.get()).find(is_it)?;
+        let index = (self.next.get()..self.keys.len()).chain(0..self.next.get()).find(is_match)?;
         self.next.set(index);
         Some(index)
     }

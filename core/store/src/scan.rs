@@ -204,14 +204,15 @@ impl Database {
         let first = std::mem::replace(cursor, Cursor::END).slot_number() / STRIPE_SLOTS;
         let mut step = ExpiryStep { now, limit, looked_at: 0, removed: Vec::new() };
         for stripe in self.stripes.own_used().filter(|stripe| *stripe >= first) {
-            let is_due = self.stripes.sums(stripe).is_some_and(|sums| sums.next_expiry() < now);
+            let is_due =
+                self.stripes.counters(stripe).is_some_and(|counters| counters.next_expiry() < now);
             // A stripe that another worker has locked waits for the next pass.
             if !is_due || !self.stripes.lock_set().try_lock_in_background(stripe) {
                 continue;
             }
             self.set_omitting(stripe, omits);
-            let (data, sums) = self.stripes.get_or_create(stripe);
-            let is_done = data.expire(StripeContext { hasher: &self.hasher, sums }, &mut step);
+            let (data, counters) = self.stripes.get_or_create(stripe);
+            let is_done = data.expire(StripeContext { hasher: &self.hasher, counters }, &mut step);
             self.set_omitting(stripe, false);
             self.stripes.publish_stripe_buckets(stripe);
             if let Some(feed) = &mut self.feed {

@@ -75,17 +75,17 @@ impl Segment {
     }
 
     /// Probes a hash table segment for the first entry whose tag matches the key hash `position`
-    /// and for which `is_it` returns `true`.
+    /// and for which `is_match` returns `true`.
     #[inline(always)]
     pub(super) fn find_by(
         &self,
         position: u32,
-        mut is_it: impl FnMut(EntryRef<'_>) -> bool,
+        mut is_match: impl FnMut(EntryRef<'_>) -> bool,
     ) -> Option<WordLocation> {
         if self.len == 0 {
             return None;
         }
-        self.buckets.find(position, |word| is_it(entry(word)))
+        self.buckets.find(position, |word| is_match(entry(word)))
     }
 
     /// Returns the entry at a location from [`Self::get`] or [`Self::insert`]. No entry may have
@@ -107,7 +107,7 @@ impl Segment {
         struct Taken<'a> {
             segment: &'a mut Segment,
             place: WordLocation,
-            expired: bool,
+            had_ttl: bool,
             entry: ManuallyDrop<OwnedEntry>,
         }
         impl Drop for Taken<'_> {
@@ -118,13 +118,13 @@ impl Segment {
                 let entry = unsafe { ManuallyDrop::take(&mut self.entry) };
                 let segment = &mut *self.segment;
                 segment.buckets.set_payload(self.place, into_payload(entry));
-                segment.expiring = segment.expiring + u16::from(expires) - u16::from(self.expired);
+                segment.expiring = segment.expiring + u16::from(expires) - u16::from(self.had_ttl);
             }
         }
         let word = self.buckets.word(place).get();
         // SAFETY: the word owns the entry, and is not read again until the guard has rewritten it.
         let entry = ManuallyDrop::new(unsafe { OwnedEntry::from_raw(pointer(word)) });
-        let mut taken = Taken { segment: self, place, expired: word & EXPIRES != 0, entry };
+        let mut taken = Taken { segment: self, place, had_ttl: word & EXPIRES != 0, entry };
         f(&mut taken.entry)
     }
 
@@ -444,8 +444,8 @@ impl Segment {
 
     /// Returns the address and number of the buckets, for prefetching.
     #[inline]
-    pub(super) fn whereabouts(&self) -> BucketAddress {
-        self.buckets.whereabouts()
+    pub(super) fn bucket_address(&self) -> BucketAddress {
+        self.buckets.bucket_address()
     }
 }
 

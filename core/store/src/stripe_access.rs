@@ -108,7 +108,7 @@ impl Drop for StripeDirectory {
 }
 
 struct StripeCell {
-    sums: StripeCounters,
+    counters: StripeCounters,
     data: UnsafeCell<StripeData>,
 }
 
@@ -246,7 +246,7 @@ impl StripeAccess {
         self.begin_change(stripe);
         let cell = self.cell(stripe)?;
         // SAFETY: as in `get`.
-        Some((unsafe { &mut *cell.data.get() }, &cell.sums))
+        Some((unsafe { &mut *cell.data.get() }, &cell.counters))
     }
 
     #[inline]
@@ -259,7 +259,7 @@ impl StripeAccess {
         };
         // SAFETY: a stripe lives as long as `self.all`. Access to its data is exclusive, as in
         // `get`.
-        unsafe { (&mut *(*cell).data.get(), &(*cell).sums) }
+        unsafe { (&mut *(*cell).data.get(), &(*cell).counters) }
     }
 
     #[cold]
@@ -272,7 +272,7 @@ impl StripeAccess {
         let cell = self.directory.stripes[stripe].get_or_init(|| {
             let data = StripeData { phase: self.phase, ..StripeData::default() };
             directory.charge(Box::new(StripeCell {
-                sums: StripeCounters::default(),
+                counters: StripeCounters::default(),
                 data: UnsafeCell::new(data),
             }))
         });
@@ -301,7 +301,7 @@ impl StripeAccess {
     /// Publishes the current address of a slot's buckets, so that other workers can read them.
     /// Call it whenever the buckets may have moved, before the stripe is unlocked.
     #[inline]
-    pub(super) fn tell(&self, slot: Slot) {
+    pub(super) fn publish_slot_buckets(&self, slot: Slot) {
         if self.is_shared {
             let place = slot.place_in_stripe();
             self.publish_buckets(slot.stripe(), place..place + 1);
@@ -309,7 +309,7 @@ impl StripeAccess {
     }
 
     /// Publishes the current addresses of the hash buckets of all slots of a stripe, so that other
-    /// workers can read them. See [`Self::tell`].
+    /// workers can read them. See [`Self::publish_slot_buckets`].
     pub(super) fn publish_stripe_buckets(&self, stripe: usize) {
         if self.is_shared {
             self.publish_buckets(stripe, 0..STRIPE_SLOTS);
@@ -323,7 +323,7 @@ impl StripeAccess {
             return;
         };
         // Write only on change: addresses rarely change, and all workers have the line cached.
-        let tell = |place: &AtomicU64, now: u64| {
+        let publish = |place: &AtomicU64, now: u64| {
             let has_changed = place.load(Relaxed) != now;
             if has_changed {
                 place.store(now, Release);
@@ -335,7 +335,7 @@ impl StripeAccess {
             [table] => COMPACT | table.address().0,
             tables => tables.as_ptr().addr() as u64,
         };
-        let has_moved = tell(&directory.tables[number], tables);
+        let has_moved = publish(&directory.tables[number], tables);
         if has_moved {
             places = 0..STRIPE_SLOTS;
         }
@@ -345,11 +345,11 @@ impl StripeAccess {
                 directory.charge(Box::new([const { AtomicU64::new(0) }; STRIPE_SLOTS]))
             });
             for place in places {
-                tell(&buckets[place], stripe.tables[place].address().0);
+                publish(&buckets[place], stripe.tables[place].address().0);
             }
         } else if has_moved {
             for place in buckets.get().into_iter().flatten() {
-                tell(place, 0);
+                publish(place, 0);
             }
         }
     }
@@ -390,25 +390,29 @@ impl StripeAccess {
     /// Returns the address of the hash buckets that would hold a key, and the key's hash position
     /// in them, for prefetching. Does not need the stripe's lock.
     #[inline(always)]
-    pub(super) fn whereabouts(&self, key: &Key<'_>, _guard: &EpochGuard) -> (BucketAddress, u32) {
+    pub(super) fn bucket_address(
+        &self,
+        key: &Key<'_>,
+        _guard: &EpochGuard,
+    ) -> (BucketAddress, u32) {
         let stripe = key.slot.stripe();
         let Some(lock) = self.lock_set.lock_of(stripe) else {
             let found = self.unshared_tables(stripe).and_then(|stripe| stripe.locate(key));
-            return found.map_or(NO_BUCKETS, |(table, position)| table.whereabouts(position));
+            return found.map_or(NO_BUCKETS, |(table, position)| table.bucket_address(position));
         };
         match lock.begin_read() {
             // SAFETY: the guard is held, and the stripe is not being changed.
             Some(_) => unsafe { self.directory.buckets_of(key) },
-            None => self.locked_whereabouts(key),
+            None => self.locked_bucket_address(key),
         }
     }
 
-    /// Like [`Self::whereabouts`], for a stripe that is closed to point reads, as a lent one is.
+    /// Like [`Self::bucket_address`], for a stripe that is closed to point reads, as a lent one is.
     #[cold]
-    fn locked_whereabouts(&self, key: &Key<'_>) -> (BucketAddress, u32) {
+    fn locked_bucket_address(&self, key: &Key<'_>) -> (BucketAddress, u32) {
         let stripe = Some(key.slot.stripe()).filter(|stripe| self.lock_set.has(*stripe));
         let found = stripe.and_then(|stripe| self.get(stripe)?.stripe.locate(key));
-        found.map_or(NO_BUCKETS, |(table, position)| table.whereabouts(position))
+        found.map_or(NO_BUCKETS, |(table, position)| table.bucket_address(position))
     }
 
     /// Returns the buckets of a shared database that would hold a key, and the key's position in
@@ -426,21 +430,21 @@ impl StripeAccess {
     /// Returns a stripe's key and byte counters, or `None` if it never had a key. Does not need the
     /// stripe's lock.
     #[inline]
-    pub(super) fn sums(&self, stripe: usize) -> Option<&StripeCounters> {
-        self.cell(stripe).map(|cell| &cell.sums)
+    pub(super) fn counters(&self, stripe: usize) -> Option<&StripeCounters> {
+        self.cell(stripe).map(|cell| &cell.counters)
     }
 
     /// Iterates over the key and byte counters of the stripes that this worker owns and that have
     /// had a key.
-    pub(super) fn own_sums(&self) -> impl Iterator<Item = &StripeCounters> {
-        self.own_used().filter_map(|stripe| self.sums(stripe))
+    pub(super) fn own_counters(&self) -> impl Iterator<Item = &StripeCounters> {
+        self.own_used().filter_map(|stripe| self.counters(stripe))
     }
 
     /// Iterates over the number of keys in each stripe. Yields nothing if none has had a key.
     #[inline]
     pub(super) fn lens(&self) -> impl Iterator<Item = usize> {
         let stripes = self.all.0.get().map_or(&[][..], |directory| &directory.stripes);
-        stripes.iter().map(|cell| cell.get().map_or(0, |cell| cell.sums.len.get()))
+        stripes.iter().map(|cell| cell.get().map_or(0, |cell| cell.counters.len.get()))
     }
 
     /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether it
@@ -452,7 +456,7 @@ impl StripeAccess {
 
     /// Returns the tables of a stripe that the worker has locked, or `None` if the stripe is empty.
     pub(super) fn filled(&self, stripe: usize) -> Option<&StripeTables> {
-        if self.sums(stripe)?.len.get() == 0 {
+        if self.counters(stripe)?.len.get() == 0 {
             return None;
         }
         self.get(stripe).map(|data| &data.stripe)

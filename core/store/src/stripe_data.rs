@@ -35,7 +35,7 @@ pub(super) struct StripeData {
 #[derive(Clone, Copy)]
 pub(super) struct StripeContext<'a> {
     pub(super) hasher: &'a Hasher,
-    pub(super) sums: &'a StripeCounters,
+    pub(super) counters: &'a StripeCounters,
 }
 
 impl StripeData {
@@ -81,13 +81,13 @@ impl StripeData {
     #[inline]
     pub(super) fn update<R>(
         &mut self,
-        beside: StripeContext<'_>,
+        context: StripeContext<'_>,
         slot: Slot,
         place: TableLocation,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> R {
         let (mut f, mut result) = (Some(f), None);
-        self.update_with(beside, slot, place, &mut |entry, hasher| {
+        self.update_with(context, slot, place, &mut |entry, hasher| {
             result = f.take().map(|f| f(entry, hasher));
         });
         result.expect("the entry is updated once")
@@ -96,15 +96,15 @@ impl StripeData {
     /// Not generic, or each write command would have its own copies of this and of `f`.
     fn update_with(
         &mut self,
-        beside: StripeContext<'_>,
+        context: StripeContext<'_>,
         slot: Slot,
         place: TableLocation,
         f: &mut dyn FnMut(&mut OwnedEntry, &Hasher),
     ) {
         self.hand_over(slot, place);
         let phase = self.phase;
-        self.update_and_count(beside, slot, place, |entry| {
-            f(entry, beside.hasher);
+        self.update_and_count(context, slot, place, |entry| {
+            f(entry, context.hasher);
             // `f` may have swapped in an entry from a database with another phase.
             entry.get().set_phase(phase);
         });
@@ -114,7 +114,7 @@ impl StripeData {
     #[inline(always)]
     pub(super) fn update_and_count(
         &mut self,
-        StripeContext { hasher, sums }: StripeContext<'_>,
+        StripeContext { hasher, counters }: StripeContext<'_>,
         slot: Slot,
         place: TableLocation,
         f: impl FnOnce(&mut OwnedEntry),
@@ -126,62 +126,65 @@ impl StripeData {
             let next_field = entry.get().field_deadline();
             let was_extended = entry.get().is_extended_stream();
             f(entry);
-            sums.extended_streams
+            counters
+                .extended_streams
                 .change(was_extended.into(), entry.get().is_extended_stream().into());
             let next_field_now = entry.get().field_deadline();
             if next_field != next_field_now {
                 let due = due_keys.get_or_insert_default();
-                due.change(sums, |due| due.field_expiries.set(entry.get().key(), next_field_now));
+                due.change(counters, |due| {
+                    due.field_expiries.set(entry.get().key(), next_field_now)
+                });
             }
             let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
             (before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
         });
         if let Some(at) = earlier_expiry {
             self.may_expire = true;
-            expiry_queue::schedule(&mut self.stripe, sums, number, at, |stripe| {
+            expiry_queue::schedule(&mut self.stripe, counters, number, at, |stripe| {
                 stripe.positions(hasher).of(stripe.tables[number].entry(place).key())
             });
         }
         if before != after {
-            sums.entry_bytes.change(before.bytes(), after.bytes());
-            sums.expiring.change(before.expires().into(), after.expires().into());
+            counters.entry_bytes.change(before.bytes(), after.bytes());
+            counters.expiring.change(before.expires().into(), after.expires().into());
         }
     }
 
     #[inline]
     pub(super) fn insert_new(
         &mut self,
-        beside: StripeContext<'_>,
+        context: StripeContext<'_>,
         key: &Key<'_>,
         entry: OwnedEntry,
     ) -> TableLocation {
         if let Some(count) = self.stripe.tables_to_grow() {
-            self.rebuild(beside, count);
+            self.rebuild(context, count);
         }
         if let Some(journals) = &mut self.journals {
             journals.record(entry.get(), false);
         }
-        let (stripe, sums) = (&mut self.stripe, beside.sums);
-        let positions = stripe.positions(beside.hasher);
+        let (stripe, counters) = (&mut self.stripe, context.counters);
+        let positions = stripe.positions(context.hasher);
         let (number, position) = (stripe.table_number(key.slot), positions.of_key(key));
         entry.get().set_phase(self.phase);
-        sums.entry_bytes.change(0, entry.get().memory_bytes());
-        sums.extended_streams.change(0, entry.get().is_extended_stream().into());
+        counters.entry_bytes.change(0, entry.get().memory_bytes());
+        counters.extended_streams.change(0, entry.get().is_extended_stream().into());
         if let Some(next) = entry.get().field_deadline() {
-            stripe.set_field_expiry(sums, key.bytes, Some(next));
+            stripe.set_field_expiry(counters, key.bytes, Some(next));
         }
         if let Some(at) = entry.get().expire_at() {
             self.may_expire = true;
-            expiry_queue::schedule(stripe, sums, number, at, |_| position);
+            expiry_queue::schedule(stripe, counters, number, at, |_| position);
         }
-        stripe.change(sums, number, |table| table.insert(position, entry, positions))
+        stripe.change(counters, number, |table| table.insert(position, entry, positions))
     }
 
     /// Moves a stripe's entries into `count` new hash tables: none, one for the whole stripe, or
     /// one per slot.
     #[cold]
-    fn rebuild(&mut self, StripeContext { hasher, sums }: StripeContext<'_>, count: usize) {
-        self.stripe.rebuild(hasher, sums, count);
+    fn rebuild(&mut self, StripeContext { hasher, counters }: StripeContext<'_>, count: usize) {
+        self.stripe.rebuild(hasher, counters, count);
         if let Some(capture) = &mut self.capture {
             capture.restart_sweep();
         }
@@ -190,15 +193,16 @@ impl StripeData {
     /// Removes a key's entry and returns it.
     pub(super) fn remove(
         &mut self,
-        beside: StripeContext<'_>,
+        context: StripeContext<'_>,
         key: &Key<'_>,
     ) -> Option<OwnedEntry> {
         let place = self.place_of(key)?;
         let (number, positions) =
-            (self.stripe.table_number(key.slot), self.stripe.positions(beside.hasher));
-        let entry = self.stripe.change(beside.sums, number, |table| table.remove(place, positions));
-        self.note_removed(beside.sums, entry.get());
-        self.shrink(beside);
+            (self.stripe.table_number(key.slot), self.stripe.positions(context.hasher));
+        let entry =
+            self.stripe.change(context.counters, number, |table| table.remove(place, positions));
+        self.note_removed(context.counters, entry.get());
+        self.shrink(context);
         Some(entry)
     }
 
@@ -206,7 +210,7 @@ impl StripeData {
     /// snapshot that still needs it, subtracts its bytes, and removes its key from the expiry
     /// indexes.
     #[inline]
-    fn note_removed(&mut self, sums: &StripeCounters, entry: EntryRef<'_>) {
+    fn note_removed(&mut self, counters: &StripeCounters, entry: EntryRef<'_>) {
         if let Some(capture) = &mut self.capture
             && entry.phase() != self.phase
         {
@@ -215,10 +219,10 @@ impl StripeData {
         if let Some(journals) = &mut self.journals {
             journals.record(entry, true);
         }
-        sums.entry_bytes.change(entry.memory_bytes(), 0);
-        sums.extended_streams.change(entry.is_extended_stream().into(), 0);
+        counters.entry_bytes.change(entry.memory_bytes(), 0);
+        counters.extended_streams.change(entry.is_extended_stream().into(), 0);
         if let Some(due) = &mut self.stripe.due_keys {
-            due.change(sums, |due| {
+            due.change(counters, |due| {
                 due.field_expiries.set(entry.key(), None);
                 due.own_expiries.set(entry.key(), None);
             });
@@ -226,9 +230,9 @@ impl StripeData {
     }
 
     #[inline]
-    fn shrink(&mut self, beside: StripeContext<'_>) {
-        if let Some(count) = self.stripe.tables_to_shrink(beside.sums.len.get()) {
-            self.rebuild(beside, count);
+    fn shrink(&mut self, context: StripeContext<'_>) {
+        if let Some(count) = self.stripe.tables_to_shrink(context.counters.len.get()) {
+            self.rebuild(context, count);
         }
     }
 
@@ -240,63 +244,63 @@ impl StripeData {
     /// If a snapshot of `other` is in progress, or if the two snapshot phases differ.
     pub(super) fn absorb(
         &mut self,
-        beside: StripeContext<'_>,
+        context: StripeContext<'_>,
         other: StripeData,
-        other_sums: &StripeCounters,
+        other_counters: &StripeCounters,
     ) {
         assert!(other.capture.is_none(), "cannot merge a stripe during its snapshot");
         assert_eq!(self.phase, other.phase, "the snapshot phases of the two stripes differ");
         self.may_expire |= other.may_expire;
         self.journals = None;
-        let sums = beside.sums;
+        let counters = context.counters;
         if self.stripe.tables.is_empty() {
             self.stripe = other.stripe;
-            sums.copy_counts_from(other_sums);
+            counters.copy_counts_from(other_counters);
             return;
         }
         let is_per_slot = other.stripe.is_per_slot();
         if is_per_slot && !self.stripe.is_per_slot() {
-            self.rebuild(beside, STRIPE_SLOTS);
+            self.rebuild(context, STRIPE_SLOTS);
         }
         // The queue would miss the entries of tables that move as a whole.
-        sums.table_bytes.change(self.stripe.expiry_queue_bytes(), 0);
+        counters.table_bytes.change(self.stripe.expiry_queue_bytes(), 0);
         self.stripe.expiry_queue = None;
-        sums.expires_at(other_sums.next_expiry());
-        let mut moved_bytes = other_sums.entry_bytes.get();
-        let mut moved_streams = other_sums.extended_streams.get();
+        counters.expires_at(other_counters.next_expiry());
+        let mut moved_bytes = other_counters.entry_bytes.get();
+        let mut moved_streams = other_counters.extended_streams.get();
         for (number, table) in other.stripe.tables.into_iter().enumerate() {
             if is_per_slot && self.stripe.tables[number].len() == 0 {
-                self.stripe.change(sums, number, |own| *own = table);
+                self.stripe.change(counters, number, |own| *own = table);
                 continue;
             }
             for entry in table.into_entries() {
                 moved_bytes -= entry.get().memory_bytes();
                 moved_streams -= usize::from(entry.get().is_extended_stream());
                 let bytes = entry.get().key().to_vec();
-                self.insert(beside, &beside.hasher.key(&bytes), entry);
+                self.insert(context, &context.hasher.key(&bytes), entry);
             }
         }
-        sums.entry_bytes.change(0, moved_bytes);
-        sums.extended_streams.change(0, moved_streams);
+        counters.entry_bytes.change(0, moved_bytes);
+        counters.extended_streams.change(0, moved_streams);
         for (key, next) in other.stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
-            self.stripe.set_field_expiry(sums, key, Some(next));
+            self.stripe.set_field_expiry(counters, key, Some(next));
         }
     }
 
     /// Inserts an entry, and returns the one it replaces, if any.
     pub(super) fn insert(
         &mut self,
-        beside: StripeContext<'_>,
+        context: StripeContext<'_>,
         key: &Key<'_>,
         entry: OwnedEntry,
     ) -> Option<OwnedEntry> {
         match self.place_of(key) {
             Some(place) => {
                 let replace = |old: &mut OwnedEntry, _: &Hasher| std::mem::replace(old, entry);
-                Some(self.update(beside, key.slot, place, replace))
+                Some(self.update(context, key.slot, place, replace))
             }
             None => {
-                self.insert_new(beside, key, entry);
+                self.insert_new(context, key, entry);
                 None
             }
         }
@@ -305,35 +309,40 @@ impl StripeData {
     /// Records, after a write on a replica, whether the replica must delete `key` itself when it
     /// expires. `is_own` is true if the write came from one of its own clients. See
     /// [`super::Database::note_own_expiry`].
-    pub(super) fn note_own_expiry(&mut self, sums: &StripeCounters, key: &Key<'_>, is_own: bool) {
+    pub(super) fn note_own_expiry(
+        &mut self,
+        counters: &StripeCounters,
+        key: &Key<'_>,
+        is_own: bool,
+    ) {
         let expire_at =
             if is_own { self.find(key).and_then(|(_, it)| it.expire_at()) } else { None };
         if expire_at.is_some() || self.stripe.due_keys.is_some() {
             let deadline = expire_at.map(|at| Deadline { at, is_cold: false });
             let due = self.stripe.due_keys.get_or_insert_default();
-            due.change(sums, |due| due.own_expiries.set(key.bytes, deadline));
+            due.change(counters, |due| due.own_expiries.set(key.bytes, deadline));
         }
     }
 
     /// Removes one stripe's expired keys for a step of active expiry
     /// ([`super::Database::expire_step`]). `step.removed` must be empty. Returns `false` if the
     /// step's budget ran out before the stripe was finished.
-    pub(super) fn expire(&mut self, beside: StripeContext<'_>, step: &mut ExpiryStep) -> bool {
-        let StripeContext { hasher, sums } = beside;
-        let is_done = expiry_queue::expire(&mut self.stripe, hasher, sums, step);
+    pub(super) fn expire(&mut self, context: StripeContext<'_>, step: &mut ExpiryStep) -> bool {
+        let StripeContext { hasher, counters } = context;
+        let is_done = expiry_queue::expire(&mut self.stripe, hasher, counters, step);
         for entry in &step.removed {
-            self.note_removed(sums, entry.get());
+            self.note_removed(counters, entry.get());
         }
-        self.may_expire = sums.expiring.get() > 0;
-        self.shrink(beside);
+        self.may_expire = counters.expiring.get() > 0;
+        self.shrink(context);
         is_done
     }
 
     #[cfg(any(test, feature = "testing"))]
-    pub(super) fn check_invariants(&self, StripeContext { hasher, sums }: StripeContext<'_>) {
+    pub(super) fn check_invariants(&self, StripeContext { hasher, counters }: StripeContext<'_>) {
         let stripe = &self.stripe;
-        assert_eq!(stripe.tables_to_shrink(sums.len.get()), None);
-        assert!(self.may_expire || sums.expiring.get() == 0);
+        assert_eq!(stripe.tables_to_shrink(counters.len.get()), None);
+        assert!(self.may_expire || counters.expiring.get() == 0);
         let counts = || stripe.tables.iter().map(SlotTable::counts);
         let counted = TableCounts {
             len: counts().map(|counts| counts.len).sum(),
@@ -341,7 +350,7 @@ impl StripeData {
             table_bytes: stripe.memory_bytes(),
         };
         let (len, expiring, table_bytes) =
-            (sums.len.get(), sums.expiring.get(), sums.table_bytes.get());
+            (counters.len.get(), counters.expiring.get(), counters.table_bytes.get());
         assert_eq!(counted, TableCounts { len, expiring, table_bytes });
         let mut entry_bytes = 0;
         let mut extended_streams = 0;
@@ -349,15 +358,15 @@ impl StripeData {
         for table in &stripe.tables {
             table.check_invariants(stripe.positions(hasher));
             table.for_each(&mut |entry| {
-                assert!(entry.expire_at().is_none_or(|at| at >= sums.next_expiry()));
+                assert!(entry.expire_at().is_none_or(|at| at >= counters.next_expiry()));
                 entry_bytes += entry.memory_bytes();
                 extended_streams += usize::from(entry.is_extended_stream());
                 deadlines.extend(entry.field_deadline().map(|next| (entry.key(), next)));
             });
         }
-        assert_eq!(entry_bytes, sums.entry_bytes.get());
-        assert_eq!(extended_streams, sums.extended_streams.get());
-        assert_eq!(deadlines.len(), sums.field_expiries.get());
+        assert_eq!(entry_bytes, counters.entry_bytes.get());
+        assert_eq!(extended_streams, counters.extended_streams.get());
+        assert_eq!(deadlines.len(), counters.field_expiries.get());
         let indexed = stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter());
         assert_eq!(deadlines, indexed.collect());
         if let Some(queue) = &stripe.expiry_queue {

@@ -58,12 +58,12 @@ impl ExpiryIndexes {
     }
 
     /// Runs `change`, and updates the stripe's counters for it.
-    pub(super) fn change(&mut self, sums: &StripeCounters, change: impl FnOnce(&mut Self)) {
+    pub(super) fn change(&mut self, counters: &StripeCounters, change: impl FnOnce(&mut Self)) {
         let bytes_before = self.memory_bytes();
         change(self);
-        sums.table_bytes.change(bytes_before, self.memory_bytes());
-        sums.field_expiries.set(self.field_expiries.len());
-        sums.own_expiries.set(self.own_expiries.len());
+        counters.table_bytes.change(bytes_before, self.memory_bytes());
+        counters.field_expiries.set(self.field_expiries.len());
+        counters.own_expiries.set(self.own_expiries.len());
     }
 }
 
@@ -113,12 +113,12 @@ impl StripeTables {
     }
 
     /// Calls `f` to modify the stripe's hash table with index `number`, and updates the key counts
-    /// and table bytes in `sums`. The caller must update the counters for entry bytes and expiry
+    /// and table bytes in `counters`. The caller must update the counters for entry bytes and expiry
     /// times.
     #[inline]
     pub(super) fn change<R>(
         &mut self,
-        sums: &StripeCounters,
+        counters: &StripeCounters,
         number: usize,
         f: impl FnOnce(&mut SlotTable) -> R,
     ) -> R {
@@ -126,19 +126,19 @@ impl StripeTables {
         let before = table.counts();
         let result = f(table);
         let after = table.counts();
-        sums.len.change(before.len, after.len);
-        sums.expiring.change(before.expiring, after.expiring);
-        sums.table_bytes.change(before.table_bytes, after.table_bytes);
+        counters.len.change(before.len, after.len);
+        counters.expiring.change(before.expiring, after.expiring);
+        counters.table_bytes.change(before.table_bytes, after.table_bytes);
         result
     }
 
     /// Sizes a slot's table like those of the two slots before it, if it is still empty.
     #[inline]
-    pub(super) fn reserve_like_neighbors(&mut self, sums: &StripeCounters, slot: Slot) {
+    pub(super) fn reserve_like_neighbors(&mut self, counters: &StripeCounters, slot: Slot) {
         let place = slot.place_in_stripe();
         if self.is_per_slot() && place >= 2 && self.tables[place].len() == 0 {
             let len = self.tables[place - 1].len().min(self.tables[place - 2].len());
-            self.change(sums, place, |table| table.reserve(len));
+            self.change(counters, place, |table| table.reserve(len));
         }
     }
 
@@ -168,7 +168,7 @@ impl StripeTables {
 
     /// Moves all of a stripe's entries into `count` new hash tables: none, one for the whole
     /// stripe, or one per slot.
-    pub(super) fn rebuild(&mut self, hasher: &Hasher, sums: &StripeCounters, count: usize) {
+    pub(super) fn rebuild(&mut self, hasher: &Hasher, counters: &StripeCounters, count: usize) {
         let old =
             std::mem::replace(&mut self.tables, (0..count).map(|_| SlotTable::new()).collect());
         let positions = self.positions(hasher);
@@ -181,7 +181,7 @@ impl StripeTables {
         if count == 0 {
             self.due_keys = None;
         }
-        sums.table_bytes.set(self.memory_bytes());
+        counters.table_bytes.set(self.memory_bytes());
     }
 
     /// Returns the bytes used by a stripe's hash tables, its active expiry queue and its expiry
@@ -200,11 +200,13 @@ impl StripeTables {
     /// removes the hash from the index.
     pub(super) fn set_field_expiry(
         &mut self,
-        sums: &StripeCounters,
+        counters: &StripeCounters,
         key: &[u8],
         next: Option<Deadline>,
     ) {
-        self.due_keys.get_or_insert_default().change(sums, |due| due.field_expiries.set(key, next));
+        self.due_keys
+            .get_or_insert_default()
+            .change(counters, |due| due.field_expiries.set(key, next));
     }
 
     /// Visits the entries of a range of slots, given as indexes within the stripe, until `visited`

@@ -162,15 +162,15 @@ impl SlotTable {
         }
     }
 
-    /// Finds the first entry whose tag matches the key hash `position` and for which `is_it`
+    /// Finds the first entry whose tag matches the key hash `position` and for which `is_match`
     /// returns `true`. See [`Segment::find_by`].
     pub(super) fn find_by(
         &self,
         position: u32,
-        is_it: impl FnMut(EntryRef<'_>) -> bool,
+        is_match: impl FnMut(EntryRef<'_>) -> bool,
     ) -> Option<TableLocation> {
         let (number, segment, local) = self.segment_of(position);
-        Some(TableLocation { segment: number, place: segment.find_by(local, is_it)? })
+        Some(TableLocation { segment: number, place: segment.find_by(local, is_match)? })
     }
 
     #[inline]
@@ -438,12 +438,12 @@ impl SlotTable {
     /// Returns the address of the bucket array of the hash table segment that covers the key hash
     /// `position`, and that hash's position within the segment. Used for prefetching.
     #[inline]
-    pub(super) fn whereabouts(&self, position: u32) -> (BucketAddress, u32) {
+    pub(super) fn bucket_address(&self, position: u32) -> (BucketAddress, u32) {
         match &self.0 {
-            TableForm::Single(segment) => (segment.whereabouts(), position),
+            TableForm::Single(segment) => (segment.bucket_address(), position),
             TableForm::Split(directory) => {
                 let (_, part) = directory.part(position);
-                (part.segment.whereabouts(), part.local(position))
+                (part.segment.bucket_address(), part.local(position))
             }
         }
     }
@@ -452,7 +452,7 @@ impl SlotTable {
     #[inline]
     pub(super) fn address(&self) -> TableAddress {
         match &self.0 {
-            TableForm::Single(segment) => TableAddress::of_segment(segment.whereabouts()),
+            TableForm::Single(segment) => TableAddress::of_segment(segment.bucket_address()),
             TableForm::Split(directory) => directory.addresses.address(),
         }
     }
@@ -479,7 +479,7 @@ impl SlotTable {
                     for position in [part.global(0), part.end().unwrap_or(0).wrapping_sub(1)] {
                         // SAFETY: the table is borrowed, so nothing is freed.
                         let published = unsafe { self.address().buckets(position) };
-                        assert_eq!(published, self.whereabouts(position));
+                        assert_eq!(published, self.bucket_address(position));
                     }
                 }
                 assert_eq!(directory.index.len(), 1 << directory.depth);
@@ -532,7 +532,7 @@ impl SegmentRange {
     }
 
     fn address(&self) -> (BucketAddress, u32) {
-        (self.segment.whereabouts(), self.depth)
+        (self.segment.bucket_address(), self.depth)
     }
 
     fn grow(&mut self, positions: Positions<'_>) -> bool {
@@ -562,7 +562,7 @@ impl SegmentDirectory {
         SegmentDirectory {
             index: vec![0],
             depth: 0,
-            addresses: SegmentAddresses::new([(segment.whereabouts(), 0)].into_iter()),
+            addresses: SegmentAddresses::new([(segment.bucket_address(), 0)].into_iter()),
             len: segment.len(),
             expiring: segment.expiring(),
             bucket_bytes: segment.memory_bytes(),
@@ -592,9 +592,9 @@ impl SegmentDirectory {
         self.len -= part.segment.len();
         self.expiring -= part.segment.expiring();
         self.bucket_bytes -= part.segment.memory_bytes();
-        let buckets = part.segment.whereabouts();
+        let buckets = part.segment.bucket_address();
         let result = f(part);
-        if part.segment.whereabouts() != buckets {
+        if part.segment.bucket_address() != buckets {
             self.publish(number);
         }
         self.count(number);

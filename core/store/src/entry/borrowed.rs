@@ -227,13 +227,13 @@ impl<'a> EntryRef<'a> {
     pub fn share_large_from(&self, bytes_min: usize) -> Option<Bytes> {
         /// A wrapper around a reference-counted string value, which lets a `Bytes` own it and keep
         /// it alive without a copy.
-        struct Shared(Arc<Large>);
-        impl AsRef<[u8]> for Shared {
+        struct StringOwner(Arc<Large>);
+        impl AsRef<[u8]> for StringOwner {
             fn as_ref(&self) -> &[u8] {
                 &self.0
             }
         }
-        self.share_from(bytes_min).map(|large| Bytes::from_owner(Shared(large)))
+        self.share_from(bytes_min).map(|large| Bytes::from_owner(StringOwner(large)))
     }
 
     /// Returns how many bytes changing the string in place would copy or clear, if its length

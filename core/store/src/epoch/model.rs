@@ -36,7 +36,7 @@ fn buckets_are_not_freed_while_being_read() {
             buckets: Default::default(),
         });
         let theirs = Arc::clone(&table);
-        let looker = thread::spawn(move || {
+        let reader = thread::spawn(move || {
             for _ in 0..2 {
                 theirs.counter.begin();
                 theirs.buckets[theirs.at.load(Acquire)].with(|_| ());
@@ -58,6 +58,6 @@ fn buckets_are_not_freed_while_being_read() {
             // This write stands in for freeing the buckets: no other thread may be reading them.
             table.buckets[0].with_mut(|_| ());
         }
-        [looker, scanner].into_iter().for_each(|thread| thread.join().unwrap());
+        [reader, scanner].into_iter().for_each(|thread| thread.join().unwrap());
     });
 }

@@ -91,31 +91,31 @@ pub fn unsealed(payload: &[u8]) -> Result<(&[u8], u16), LoadError> {
 /// bytes after the value are ignored.
 pub fn load<'a>(
     payload: &'a [u8],
-    builder: &DecodeContext,
+    context: &DecodeContext,
 ) -> Result<LoadedPayload<'a>, LoadError> {
-    load_within(payload, builder, &|_| true)
+    load_within(payload, context, &|_| true)
 }
 
 /// Like [`load`], but fails at the first compressed string that `may_expand` refuses.
 pub fn load_within<'a>(
     payload: &'a [u8],
-    builder: &DecodeContext,
+    context: &DecodeContext,
     may_expand: MayExpand<'a>,
 ) -> Result<LoadedPayload<'a>, LoadError> {
     let (body, version) = unsealed(payload)?;
     let mut input = Input::new(body);
     input.limit_expansion(may_expand);
-    let value = parse(&mut input, RdbFlavor::of_version(version), builder);
+    let value = parse(&mut input, RdbFlavor::of_version(version), context);
     Ok(LoadedPayload { value: value.map_err(LoadError::Value)?, version })
 }
 
 fn parse<'a>(
     input: &mut Input<'a>,
-    family: RdbFlavor,
-    builder: &DecodeContext,
+    flavor: RdbFlavor,
+    context: &DecodeContext,
 ) -> Result<StoredValue<'a>, DecodeError> {
     let mut type_byte = input.byte()?;
-    while family == RdbFlavor::Redis
+    while flavor == RdbFlavor::Redis
         && matches!(type_byte, opcode::KEY_NO_EVICT | opcode::KEY_MODULE_DATA)
     {
         if type_byte == opcode::KEY_MODULE_DATA {
@@ -126,8 +126,8 @@ fn parse<'a>(
         }
         type_byte = input.byte()?;
     }
-    value::check_type(family, type_byte, input.position() - 1)?;
-    value::parse(type_byte, input, builder, &Templates::default())
+    value::check_type(flavor, type_byte, input.position() - 1)?;
+    value::parse(type_byte, input, context, &Templates::default())
 }
 
 #[cfg(test)]
@@ -141,9 +141,9 @@ mod tests {
     const FORMAT: Format = Format { version: 10, compress: true };
 
     fn loaded(payload: &[u8]) -> Result<LoadedPayload<'_>, LoadError> {
-        let builder =
+        let context =
             DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
-        load(payload, &builder)
+        load(payload, &context)
     }
 
     fn payload(body: &[u8], version: u16) -> Vec<u8> {

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::input::{DecodeError, Input};
-use super::module::{self, mark};
+use super::module::{self, item_opcode};
 use super::slices::Slices;
 use super::value::Format;
 use super::{length, string};
@@ -51,7 +51,7 @@ impl ExtensionSlices {
             Saved::Parts(_) => {
                 self.next_part = 0;
                 if let Some(bytes) = self.measured.take() {
-                    length::write(out, mark::STRING);
+                    length::write(out, item_opcode::STRING);
                     length::write(out, bytes as u64);
                     return Some(0);
                 }
@@ -75,7 +75,7 @@ impl Slices for ExtensionSlices {
                 return false;
             }
         }
-        length::write(out, mark::END);
+        length::write(out, item_opcode::END);
         true
     }
 }
@@ -90,15 +90,15 @@ impl DropSome for ExtensionSlices {
 fn write_field(out: &mut Vec<u8>, field: &Field, compress: bool) {
     match field {
         Field::Integer(number) => {
-            length::write(out, mark::UNSIGNED);
+            length::write(out, item_opcode::UNSIGNED);
             length::write(out, *number);
         }
         Field::Double(number) => {
-            length::write(out, mark::DOUBLE);
+            length::write(out, item_opcode::DOUBLE);
             out.extend_from_slice(&number.to_le_bytes());
         }
         Field::Bytes(bytes) => {
-            length::write(out, mark::STRING);
+            length::write(out, item_opcode::STRING);
             string::write(out, bytes, compress);
         }
     }

@@ -110,9 +110,9 @@ impl ListDecoder {
         type_byte: u8,
         start: usize,
         input: &mut Input,
-        builder: &DecodeContext,
+        context: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
-        let limit = Limit::of_setting(builder.limits.list_max_listpack_size.into());
+        let limit = Limit::of_setting(context.limits.list_max_listpack_size.into());
         let ListDecoder { list, items } = self;
         match type_byte {
             type_byte::LIST => items.run(input, |input| {
@@ -147,8 +147,8 @@ impl ListDecoder {
 }
 
 /// Converts a packed list to a quicklist.
-pub(crate) fn unpacked(packed: &[u8], builder: &DecodeContext) -> Collection {
-    let limit = Limit::of_setting(builder.limits.list_max_listpack_size.into());
+pub(crate) fn unpacked(packed: &[u8], context: &DecodeContext) -> Collection {
+    let limit = Limit::of_setting(context.limits.list_max_listpack_size.into());
     let mut list = List::new();
     list.push_listpack(Listpack::new(packed), limit);
     Collection::Large(crate::LargeValue::List(Box::new(list)))
@@ -207,7 +207,7 @@ mod tests {
     use crate::rdb::decoder::testing::parse;
     use crate::values::list::End;
 
-    fn builder(list_max_listpack_size: i32) -> DecodeContext {
+    fn context(list_max_listpack_size: i32) -> DecodeContext {
         let limits = Limits { list_max_listpack_size, ..Limits::default() };
         DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits }
     }
@@ -222,7 +222,7 @@ mod tests {
 
     fn read(type_byte: u8, bytes: &[u8], setting: i32) -> Result<Collection, DecodeError> {
         let mut input = Input::new(bytes);
-        let collection = parse(type_byte, &mut input, &builder(setting))?;
+        let collection = parse(type_byte, &mut input, &context(setting))?;
         assert_eq!(input.position(), bytes.len());
         Ok(collection)
     }
@@ -261,7 +261,7 @@ mod tests {
                 prop_assert!(is_packed(&loaded));
             }
             for end in 0..out.len().min(40) {
-                let cut = parse(type_byte, &mut Input::new(&out[..end]), &builder(setting));
+                let cut = parse(type_byte, &mut Input::new(&out[..end]), &context(setting));
                 prop_assert!(matches!(cut, Err(DecodeError::CutShort { .. })), "{:?}", cut);
             }
         }
@@ -273,7 +273,7 @@ mod tests {
             head in prop::sample::select(vec![&b""[..], b"\x01\x02", b"\x02\x02\x07\x07\0\0\0\0\0\xff"]),
         ) {
             let bytes = [head, &bytes[..]].concat();
-            let _ = parse(type_byte, &mut Input::new(&bytes), &builder(-2));
+            let _ = parse(type_byte, &mut Input::new(&bytes), &context(-2));
         }
     }
 
@@ -310,7 +310,7 @@ mod tests {
             assert_eq!(refusal.to_string(), reason);
         }
         // A huge declared count allocates nothing.
-        let lie = parse(1, &mut Input::new(b"\x81\xff\xff\xff\xff\xff\xff\xff\xff"), &builder(-2));
+        let lie = parse(1, &mut Input::new(b"\x81\xff\xff\xff\xff\xff\xff\xff\xff"), &context(-2));
         assert!(matches!(lie, Err(DecodeError::CutShort { .. })));
     }
 }

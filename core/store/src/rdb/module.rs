@@ -22,7 +22,7 @@ pub const INDEX_MODULES: [&str; 3] = ["ft_index0", "scdtype00", VALKEY_INDEX_MOD
 pub const VALKEY_INDEX_MODULE: &str = "Vk-Search";
 
 /// The opcodes that give the type of each item in a Redis module's data in an RDB, or mark its end.
-pub(super) mod mark {
+pub(super) mod item_opcode {
     pub const END: u64 = 0;
     pub const SIGNED: u64 = 1;
     pub const UNSIGNED: u64 = 2;
@@ -42,11 +42,11 @@ pub enum ModulePart {
 pub fn skip_part(input: &mut Input) -> Result<ModulePart, DecodeError> {
     let at = input.position();
     match length::parse_plain(input)? {
-        mark::END => return Ok(ModulePart::End),
-        mark::SIGNED | mark::UNSIGNED => drop(length::parse_plain(input)?),
-        mark::FLOAT => drop(input.take(4)?),
-        mark::DOUBLE => drop(input.take(8)?),
-        mark::STRING => string::skip(input)?,
+        item_opcode::END => return Ok(ModulePart::End),
+        item_opcode::SIGNED | item_opcode::UNSIGNED => drop(length::parse_plain(input)?),
+        item_opcode::FLOAT => drop(input.take(4)?),
+        item_opcode::DOUBLE => drop(input.take(8)?),
+        item_opcode::STRING => string::skip(input)?,
         _ => return Err(Input::malformed(at, "unknown opcode in module data")),
     }
     Ok(ModulePart::Data)
@@ -56,11 +56,11 @@ pub fn skip_part(input: &mut Input) -> Result<ModulePart, DecodeError> {
 pub fn parse_field(input: &mut Input) -> Result<Option<Field>, DecodeError> {
     let at = input.position();
     Ok(Some(match length::parse_plain(input)? {
-        mark::END => return Ok(None),
-        mark::SIGNED | mark::UNSIGNED => Field::Integer(length::parse_plain(input)?),
-        mark::FLOAT => Field::Double(f32::from_le_bytes(input.array()?).into()),
-        mark::DOUBLE => Field::Double(f64::from_le_bytes(input.array()?)),
-        mark::STRING => Field::Bytes(string::parse_bytes(input)?.into_owned()),
+        item_opcode::END => return Ok(None),
+        item_opcode::SIGNED | item_opcode::UNSIGNED => Field::Integer(length::parse_plain(input)?),
+        item_opcode::FLOAT => Field::Double(f32::from_le_bytes(input.array()?).into()),
+        item_opcode::DOUBLE => Field::Double(f64::from_le_bytes(input.array()?)),
+        item_opcode::STRING => Field::Bytes(string::parse_bytes(input)?.into_owned()),
         _ => return Err(Input::malformed(at, "unknown opcode in module data")),
     }))
 }
@@ -70,7 +70,7 @@ pub fn parse_field(input: &mut Input) -> Result<Option<Field>, DecodeError> {
 pub fn parse_aux_header(input: &mut Input) -> Result<(String, u16), DecodeError> {
     let id = length::parse_plain(input)?;
     let at = input.position();
-    if length::parse_plain(input)? != mark::UNSIGNED {
+    if length::parse_plain(input)? != item_opcode::UNSIGNED {
         return Err(Input::malformed(at, "module aux data has no valid 'when' field"));
     }
     length::parse_plain(input)?;

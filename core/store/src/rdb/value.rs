@@ -162,10 +162,10 @@ impl StoredValue<'_> {
     }
 }
 
-/// Returns a human-readable name for an RDB type byte as Redis or Valkey (`family`) defines it, or
+/// Returns a human-readable name for an RDB type byte as Redis or Valkey (`flavor`) defines it, or
 /// `None` if the type is unknown.
-pub fn type_name(family: RdbFlavor, type_byte: u8) -> Option<&'static str> {
-    Some(match (type_byte, family) {
+pub fn type_name(flavor: RdbFlavor, type_byte: u8) -> Option<&'static str> {
+    Some(match (type_byte, flavor) {
         (STRING, _) => "string",
         (1, _) => "list",
         (2, _) => "set",
@@ -205,19 +205,19 @@ pub fn type_name(family: RdbFlavor, type_byte: u8) -> Option<&'static str> {
     })
 }
 
-/// Checks that Ringfort can load an RDB type as Redis or Valkey (`family`) defines it. The error
+/// Checks that Ringfort can load an RDB type as Redis or Valkey (`flavor`) defines it. The error
 /// names an unsupported type, or reports an unknown one as malformed. `at` is the position of the
 /// type byte.
-pub fn check_type(family: RdbFlavor, type_byte: u8, at: usize) -> Result<(), DecodeError> {
-    let is_held = match type_byte {
+pub fn check_type(flavor: RdbFlavor, type_byte: u8, at: usize) -> Result<(), DecodeError> {
+    let is_supported = match type_byte {
         // A module value (7) of an unknown type is rejected later, by its name.
         0..=5 | 7 | 9..=21 => true,
-        type_byte::HASH_2 => family == RdbFlavor::Valkey,
-        24..=27 | 29..=32 => family == RdbFlavor::Redis,
+        type_byte::HASH_2 => flavor == RdbFlavor::Valkey,
+        24..=27 | 29..=32 => flavor == RdbFlavor::Redis,
         _ => false,
     };
-    match type_name(family, type_byte) {
-        Some(_) if is_held => Ok(()),
+    match type_name(flavor, type_byte) {
+        Some(_) if is_supported => Ok(()),
         Some(name) => Err(DecodeError::NotSupported { at, type_byte, name }),
         None => Err(Input::malformed(at, "unknown value type")),
     }
@@ -266,13 +266,13 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
 pub fn parse<'a>(
     type_byte: u8,
     input: &mut Input<'a>,
-    builder: &DecodeContext,
+    context: &DecodeContext,
     templates: &Templates,
 ) -> Result<StoredValue<'a>, DecodeError> {
     if type_byte == STRING {
         return string::parse(input);
     }
-    ValueDecoder::of_collection(type_byte, input)?.resume(input, builder, templates)
+    ValueDecoder::of_collection(type_byte, input)?.resume(input, context, templates)
 }
 
 #[cfg(test)]
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn unsupported_type_is_rejected_by_name() {
         use RdbFlavor::{Redis, Valkey};
-        for (type_byte, family, refusal) in [
+        for (type_byte, flavor, refusal) in [
             (8, Redis, "unknown value type"),
             (
                 22,
@@ -302,8 +302,8 @@ mod tests {
             (36, Redis, "GCRA rate limit (RDB type 36) is not supported yet"),
             (37, Redis, "unknown value type"),
         ] {
-            let found = check_type(family, type_byte, 0).err().map(|error| error.to_string());
-            assert_eq!(found.unwrap_or_default(), refusal, "{type_byte} {family:?}");
+            let found = check_type(flavor, type_byte, 0).err().map(|error| error.to_string());
+            assert_eq!(found.unwrap_or_default(), refusal, "{type_byte} {flavor:?}");
         }
     }
 
@@ -311,10 +311,10 @@ mod tests {
     /// ID is the one that redis-server 8.0 writes for a vector set.
     #[test]
     fn module_value_is_rejected_with_its_type_name() {
-        let builder =
+        let context =
             DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
         let id = b"\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00";
-        let refused = parse(7, &mut Input::new(id), &builder, &Templates::default());
+        let refused = parse(7, &mut Input::new(id), &context, &Templates::default());
         assert_eq!(
             refused.unwrap_err().to_string(),
             "value of the module type 'vectorset' (RDB type 7) is not supported yet"

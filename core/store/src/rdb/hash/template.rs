@@ -66,15 +66,15 @@ impl Templates {
         &self,
         type_byte: u8,
         input: &mut Input,
-        builder: &DecodeContext,
+        context: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
         let at = input.position();
         let mut fields = Fields::new(at);
         if type_byte == type_byte::HASH_TEMPLATE_ARRAY {
             for name in parse_names(input)? {
-                fields.add(builder, &name, &string::parse_bytes(input)?, None)?;
+                fields.add(context, &name, &string::parse_bytes(input)?, None)?;
             }
-            return fields.finish(builder);
+            return fields.finish(context);
         }
         let own_names = match type_byte {
             type_byte::HASH_TEMPLATE_LISTPACK => Some(parse_names(input)?),
@@ -94,9 +94,9 @@ impl Templates {
         }
         let mut digits = itoa::Buffer::new();
         for (name, value) in names.iter().zip(values) {
-            fields.add(builder, name, value.text(&mut digits), None)?;
+            fields.add(context, name, value.text(&mut digits), None)?;
         }
-        fields.finish(builder)
+        fields.finish(context)
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
     use crate::rdb::dump::{self, LoadError};
     use crate::values::hash::HashView;
 
-    fn builder() -> DecodeContext {
+    fn context() -> DecodeContext {
         DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
     }
 
@@ -168,7 +168,7 @@ mod tests {
     /// stream, and returns the hash's fields as text.
     fn restored(body: &[u8]) -> Result<String, LoadError> {
         let payload = [body, &[15, 0], &[0; 8]].concat();
-        dump::load(&payload, &builder()).map(|loaded| match loaded.value {
+        dump::load(&payload, &context()).map(|loaded| match loaded.value {
             StoredValue::Collection(collection) => contents(&collection),
             other => panic!("expected a collection: {other:?}"),
         })
@@ -189,7 +189,7 @@ mod tests {
     }
 
     fn of_file(type_byte: u8, body: &[u8]) -> Result<String, String> {
-        let hash = parse_with(type_byte, &mut Input::new(body), &builder(), &templates());
+        let hash = parse_with(type_byte, &mut Input::new(body), &context(), &templates());
         hash.map(|hash| contents(&hash)).map_err(|error| error.to_string())
     }
 
@@ -289,7 +289,7 @@ mod tests {
                 (32, [&[9][..], &strings(&values)].concat()),
             ] {
                 let mut input = Input::new(&body);
-                let hash = parse_with(type_byte, &mut input, &builder(), &templates).unwrap();
+                let hash = parse_with(type_byte, &mut input, &context(), &templates).unwrap();
                 prop_assert_eq!(contents(&hash), &*wanted);
                 prop_assert_eq!(input.position(), body.len());
             }
