@@ -8,7 +8,11 @@ use crate::rdb::AccessHint;
 
 const CLOCK_BITS: u32 = 21;
 pub const CLOCK_MASK: u32 = (1 << CLOCK_BITS) - 1;
-const MINUTES_MASK: u32 = (1 << (CLOCK_BITS - 8)) - 1;
+
+/// With LFU, the counter is in the low bits of the clock, and the minutes are above it.
+const COUNTER_BITS: u32 = 8;
+const COUNTER_MASK: u32 = (1 << COUNTER_BITS) - 1;
+const MINUTES_MASK: u32 = (1 << (CLOCK_BITS - COUNTER_BITS)) - 1;
 
 /// What the entries' access clocks hold, which depends on the eviction policy.
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +58,8 @@ pub fn idle_seconds(access: u32, now: i64) -> u64 {
 /// Returns the LFU counter, decayed to `now`.
 #[inline]
 pub fn decayed_counter(access: u32, decay_minutes: u32, now: i64) -> u32 {
-    let counter = access & 0xff;
-    let elapsed = minutes_clock(now).wrapping_sub(access >> 8) & MINUTES_MASK;
+    let counter = access & COUNTER_MASK;
+    let elapsed = minutes_clock(now).wrapping_sub(access >> COUNTER_BITS) & MINUTES_MASK;
     if elapsed == 0 || decay_minutes == 0 {
         return counter;
     }

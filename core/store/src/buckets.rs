@@ -45,10 +45,11 @@ const BUCKET_COUNTS: [u16; 33] = [
     0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64, 80, 96, 112, 128,
     160, 192, 224, 256, 320, 384, 448, 512,
 ];
+const BUCKETS_MAX: usize = BUCKET_COUNTS[BUCKET_COUNTS.len() - 1] as usize;
 
 /// The maximum number of entries in a segment, the bounded part of a hash table that is resized as
 /// a unit.
-pub(super) const ENTRIES_MAX: usize = capacity(BUCKET_COUNTS[BUCKET_COUNTS.len() - 1] as usize);
+pub(super) const ENTRIES_MAX: usize = capacity(BUCKETS_MAX);
 
 /// The mask of the payload in a hash bucket's word: the entry pointer and the TTL flag, which this
 /// module does not interpret.
@@ -498,8 +499,9 @@ const PLACE_MASK: u64 = align_of::<Bucket>() as u64 - 1;
 const _: () = assert!(BUCKET_COUNTS.len() <= align_of::<Bucket>());
 
 /// Maps each allowed number of buckets in a hash table segment to its index in [`BUCKET_COUNTS`].
-static PLACES: [u8; 513] = {
-    let (mut places, mut place) = ([0; 513], 0);
+static PLACES: [u8; BUCKETS_MAX + 1] = {
+    let mut places = [0; BUCKETS_MAX + 1];
+    let mut place = 0;
     while place < BUCKET_COUNTS.len() {
         places[BUCKET_COUNTS[place] as usize] = place as u8;
         place += 1;

@@ -209,7 +209,9 @@ impl Capture {
         }
         let CaptureOptions { format, reference_bytes_min, held_bytes_min, now, .. } = self.options;
         let hint = self.clock.hint(entry.access(), now);
-        let (key, value, expire_at) = (entry.key(), entry.value(), entry.expire_at());
+        let key = entry.key();
+        let value = entry.value();
+        let expire_at = entry.expire_at();
         if let Some(slices) = slices::hold(&value, format, held_bytes_min) {
             let mut front = Vec::new();
             write_key(&mut front, key, type_byte_of(&value, format), expire_at, hint);
@@ -349,7 +351,8 @@ impl Capture {
     /// Restarts a snapshot's scan of a stripe after its entries moved to new hash tables. The scan
     /// skips those that are already serialized.
     pub(super) fn restart_sweep(&mut self) {
-        (self.table, self.position) = (0, 0);
+        self.table = 0;
+        self.position = 0;
     }
 
     /// Discards all buffered output, because the snapshot was aborted.
@@ -440,10 +443,12 @@ impl StripeData {
                 }
                 continue;
             }
-            let (mut table, mut position) = (capture.table, capture.position);
+            let mut table = capture.table;
+            let mut position = capture.position;
             let take = |entry: EntryRef<'_>| take(entry, &mut capture);
             through = sweep(&self.stripe, &mut table, &mut position, STEP_ENTRIES, take);
-            (capture.table, capture.position) = (table, position);
+            capture.table = table;
+            capture.position = position;
             if through && capture.held.is_empty() {
                 break;
             }
@@ -526,7 +531,8 @@ impl Database {
     fn awaited_entry(&mut self, key: &Key<'_>) -> Option<(&mut Capture, EntryRef<'_>)> {
         let StripeData { stripe, capture, phase, .. } =
             self.stripes.get_for_snapshot(key.slot.stripe())?;
-        let capture = capture.as_deref_mut().filter(|it| !it.progress.is_aborted.load(Relaxed))?;
+        let capture =
+            capture.as_deref_mut().filter(|capture| !capture.progress.is_aborted.load(Relaxed))?;
         let (table, position) = stripe.locate(key)?;
         let (_, entry) = table.get(position, key.bytes)?;
         (entry.phase() != *phase).then_some((capture, entry))
@@ -546,8 +552,8 @@ impl Database {
     }
 
     fn set_omission(&mut self, stripe: usize, omission: Omission) {
-        let capture = self.stripes.get_for_snapshot(stripe).and_then(|it| it.capture.as_mut());
-        if let Some(capture) = capture.filter(|it| it.omission != Omission::Forbidden) {
+        let capture = self.stripes.get_for_snapshot(stripe).and_then(|data| data.capture.as_mut());
+        if let Some(capture) = capture.filter(|capture| capture.omission != Omission::Forbidden) {
             capture.omission = omission;
         }
     }
@@ -601,11 +607,16 @@ impl Database {
             let Some(next) = next else { return Some(SnapshotPart::default()) };
             let data = stripes.get_for_snapshot(next.stripe).expect("a captured stripe exists");
             // Writers keep the usual size, because every stripe may have a buffer of theirs.
-            data.capture.iter_mut().for_each(|it| it.options.part_bytes *= scale);
+            if let Some(capture) = &mut data.capture {
+                capture.options.part_bytes *= scale;
+            }
             let part = data.capture_some(entries_max);
-            data.capture.iter_mut().for_each(|it| it.options.part_bytes /= scale);
+            if let Some(capture) = &mut data.capture {
+                capture.options.part_bytes /= scale;
+            }
             next.is_open = part.as_ref().is_some_and(|part| part.is_open);
-            let (stripe, is_over) = (next.stripe, data.capture.is_none());
+            let stripe = next.stripe;
+            let is_over = data.capture.is_none();
             if is_over {
                 self.captured.retain(|captured| captured.stripe != stripe);
             }
@@ -637,7 +648,9 @@ fn sweep(
     let mut ahead = entries.iter();
     ahead.by_ref().take(AHEAD).for_each(EntryRef::prefetch_value);
     for entry in &entries {
-        ahead.next().into_iter().for_each(EntryRef::prefetch_value);
+        if let Some(later) = ahead.next() {
+            later.prefetch_value();
+        }
         f(*entry);
     }
     is_through
@@ -657,7 +670,10 @@ fn scan<'a>(
                 *position = next;
                 return false;
             }
-            None => (*table, *position) = (*table + 1, 0),
+            None => {
+                *table += 1;
+                *position = 0;
+            }
         }
         if visited >= limit {
             return *table == stripe.tables.len();

@@ -113,7 +113,7 @@ impl Database {
     fn record_stored(&mut self, key: &Key, is_released: bool) {
         if let Some(feed) = self.feed.as_mut().filter(|feed| feed.filter.covers(key.bytes))
             && let Some((_, entry)) =
-                self.stripes.get(key.slot.stripe()).and_then(|it| it.find(key))
+                self.stripes.get(key.slot.stripe()).and_then(|data| data.find(key))
         {
             feed.record(entry, is_released);
         }
@@ -128,8 +128,9 @@ impl Database {
     /// Records that the keys of `other` in `stripe` are about to be merged into this database.
     pub(super) fn record_merge(&mut self, other: &Database, stripe: usize) {
         if let Some(feed) = &mut self.feed {
-            let slots =
-                (stripe * STRIPE_SLOTS..).take(STRIPE_SLOTS).filter_map(|it| Slot::new(it as u16));
+            let slots = (stripe * STRIPE_SLOTS..)
+                .take(STRIPE_SLOTS)
+                .filter_map(|number| Slot::new(number as u16));
             feed.changes.merged.extend(slots.filter(|slot| other.slot_len(*slot) > 0));
         }
     }
@@ -155,7 +156,8 @@ mod tests {
     }
 
     fn insert_hash(database: &mut Database, name: &[u8]) {
-        let (key, packed) = (database.hasher().key(name), Packing::Hash.empty());
+        let key = database.hasher().key(name);
+        let packed = Packing::Hash.empty();
         database.insert(&key, OwnedEntry::packed(name, Packing::Hash, packed, Some(5), 0));
     }
 
@@ -174,19 +176,20 @@ mod tests {
         for change in changes {
             for (name, is_observed) in [(&b"doc:1"[..], true), (b"other", false)] {
                 let mut database = observed();
-                let (key, wanted) =
-                    (database.hasher().key(name), is_observed.then(|| vec![name.into()]));
+                let key = database.hasher().key(name);
+                let wanted = is_observed.then(|| vec![name.into()]);
                 insert_hash(&mut database, name);
-                assert_eq!(database.take_changes().map(|it| it.keys), wanted);
+                assert_eq!(database.take_changes().map(|changes| changes.keys), wanted);
                 change(&mut database, &key);
-                assert_eq!(database.take_changes().map(|it| it.keys), wanted);
+                assert_eq!(database.take_changes().map(|changes| changes.keys), wanted);
             }
         }
     }
 
     #[test]
     fn changes_in_bulk_are_recorded() {
-        let (mut database, mut other) = (observed(), Database::new(Hasher::new([1, 2, 3, 4])));
+        let mut database = observed();
+        let mut other = Database::new(Hasher::new([1, 2, 3, 4]));
         database.clear();
         assert!(database.take_changes().unwrap().is_replaced);
         other.exchange(&mut database);

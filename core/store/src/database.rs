@@ -125,6 +125,15 @@ pub struct Database {
 /// and a 64-byte value.
 const PREFETCH_BYTES: usize = 95;
 
+/// The most bytes to prefetch from an entry: four cache lines.
+const PREFETCH_BYTES_MAX: usize = 256;
+
+/// The number of keys that go through the stages of a prefetch together.
+const PREFETCH_GROUP_KEYS: usize = 32;
+
+/// 2⁶⁴ divided by the golden ratio. Multiplying by it spreads low bits over the whole word.
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+
 impl Database {
     /// Creates a database that is not shared with other workers.
     pub fn new(hasher: Hasher) -> Database {
@@ -195,7 +204,8 @@ impl Database {
     /// Picks a stripe with a probability proportional to its number of keys, without any lock.
     /// Returns `None` if all seem to be empty.
     pub fn random_stripe(&self, random: u64) -> Option<usize> {
-        let (mut ends, mut total) = ([0; STRIPES], 0);
+        let mut ends = [0; STRIPES];
+        let mut total = 0;
         for (end, len) in ends.iter_mut().zip(self.stripes.lens()) {
             total += len;
             *end = total;
@@ -213,20 +223,25 @@ impl Database {
         for (stripe, version) in versions.iter_mut().enumerate() {
             *version = locks.lock_of(stripe)?.begin_read()?;
         }
-        let (reservations, len) = (locks.reservations(), self.total_len());
+        let reservations = locks.reservations();
+        let len = self.total_len();
         let is_settled = reservations.is_empty()
             || !(0..STRIPES).any(|stripe| reservations.is_for_blocked_clients(stripe));
-        let is_unchanged =
-            |(stripe, version)| locks.lock_of(stripe).is_some_and(|it| it.is_unchanged(version));
+        let is_unchanged = |(stripe, version)| {
+            locks.lock_of(stripe).is_some_and(|lock| lock.is_unchanged(version))
+        };
         (is_settled && versions.into_iter().enumerate().all(is_unchanged)).then_some(len)
     }
 
     /// Returns whether a stripe, which need not be locked, was empty at an instant when no atomic
     /// unit was changing it.
     pub fn is_consistently_empty(&self, stripe: usize) -> bool {
-        let (locks, is_empty) = (self.stripes.lock_set(), || self.stripe_len(stripe, false) == 0);
+        let locks = self.stripes.lock_set();
+        let is_empty = || self.stripe_len(stripe, false) == 0;
         match locks.lock_of(stripe) {
-            Some(lock) => lock.begin_read().is_some_and(|it| is_empty() && lock.is_unchanged(it)),
+            Some(lock) => {
+                lock.begin_read().is_some_and(|version| is_empty() && lock.is_unchanged(version))
+            }
             None => locks.has(stripe) && is_empty(),
         }
     }
@@ -545,7 +560,8 @@ impl Database {
         );
         self.stripes.phase = other.stripes.phase;
         for stripe in self.stripes.own_used() {
-            self.stripes.get_or_create(stripe).0.phase = other.stripes.phase;
+            let (data, _) = self.stripes.get_or_create(stripe);
+            data.phase = other.stripes.phase;
         }
     }
 
@@ -586,11 +602,13 @@ impl Database {
         self.record_replacement();
         other.record_replacement();
         std::mem::swap(&mut self.captured, &mut other.captured);
-        let (own, used) = (self.stripes.own, self.stripes.used().union(other.stripes.used()));
+        let own = self.stripes.own;
+        let used = self.stripes.used().union(other.stripes.used());
         for stripe in used.iter().filter(|stripe| own.has(*stripe)) {
             let (data, counters) = self.stripes.get_or_create(stripe);
             let (theirs, their_counters) = other.stripes.get_or_create(stripe);
-            (data.journals, theirs.journals) = (None, None);
+            data.journals = None;
+            theirs.journals = None;
             std::mem::swap(data, theirs);
             counters.exchange(their_counters);
             self.stripes.publish_stripe_buckets(stripe);
@@ -609,7 +627,8 @@ impl Database {
     /// Like [`Self::clear`]. With `omits`, a running snapshot leaves out the removed entries.
     pub fn clear_omitting(&mut self, omits: bool) -> (usize, DetachedTables) {
         self.record_replacement();
-        let (mut all, mut detached) = (0, DetachedTables::default());
+        let mut all = 0;
+        let mut detached = DetachedTables::default();
         for number in self.stripes.own_used() {
             let (data, counters) = self.stripes.get_or_create(number);
             let len = counters.len.get();
@@ -726,11 +745,15 @@ impl Database {
         f: &mut impl FnMut(EntryRef<'a>),
     ) -> usize {
         let len = self.stripe_len(stripe, expiring_only);
-        let Some(stripe) = self.stripes.filled(stripe).filter(|_| len > 0) else { return 0 };
+        let Some(stripe) = self.stripes.filled(stripe) else { return 0 };
+        if len == 0 {
+            return 0;
+        }
         // Further draws must not depend on the leading bits, which chose the index.
-        let mut state = random.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut state = random.wrapping_mul(GOLDEN_RATIO) | 1;
         // The stripe may have shrunk between the choice of the index and the lock.
-        let (index, count) = (start(len).min(len - 1), limit.min(len));
+        let index = start(len).min(len - 1);
+        let count = limit.min(len);
         stripe.sample(index, count, expiring_only, &mut state, f);
         count
     }
@@ -797,13 +820,15 @@ impl Database {
             return;
         }
         let guard = self.epoch_guard();
-        let mut buckets = [HomeBucket::NONE; 32];
+        let mut buckets = [HomeBucket::NONE; PREFETCH_GROUP_KEYS];
         for group in keys.chunks(buckets.len()) {
             group.iter().for_each(|key| self.prefetch_table(key, will_lock));
             for (key, bucket) in group.iter().zip(&mut buckets) {
                 *bucket = self.prefetch_bucket(key, &guard);
             }
-            buckets[..group.len()].iter().for_each(|it| it.prefetch_entry(self.prefetch_bytes));
+            buckets[..group.len()]
+                .iter()
+                .for_each(|bucket| bucket.prefetch_entry(self.prefetch_bytes));
         }
     }
 
@@ -824,7 +849,7 @@ impl Database {
         };
         let (bytes, len): (usize, usize) = self.stripes.own_counters().fold((0, 0), add);
         if let Some(average) = bytes.checked_div(len) {
-            self.prefetch_bytes = average.clamp(1, 256) - 1;
+            self.prefetch_bytes = average.clamp(1, PREFETCH_BYTES_MAX) - 1;
         }
     }
 

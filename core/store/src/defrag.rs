@@ -23,7 +23,8 @@ impl Database {
         mut report: impl FnMut(&[u8]),
     ) -> Cursor {
         let Some(slot) = at.slot() else { return Cursor::END };
-        let (stripe, number) = (slot.stripe(), usize::from(slot.number()));
+        let stripe = slot.stripe();
+        let number = usize::from(slot.number());
         if !self.stripes.own.has(stripe)
             || self.stripe_len(stripe, false) == 0
             || !self.stripes.try_lock(stripe)

@@ -108,7 +108,8 @@ impl Remains {
     fn sift_segment(&mut self) -> Option<usize> {
         loop {
             if let Some(mut segment) = self.tables.last_mut()?.pop_segment() {
-                let (count, entries) = (segment.len(), segment.take_all().into_iter());
+                let count = segment.len();
+                let entries = segment.take_all().into_iter();
                 self.needed.extend(entries.filter(|entry| entry.get().phase() != self.phase));
                 return Some(count);
             }

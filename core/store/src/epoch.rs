@@ -157,8 +157,9 @@ impl Scan {
     fn begin() -> Scan {
         let number = SCANS.begin();
         let all = ALL.read().unwrap_or_else(PoisonError::into_inner);
-        let active =
-            all.iter().filter_map(|it| it.under_way().map(|epoch| (Arc::clone(it), epoch)));
+        let active = all
+            .iter()
+            .filter_map(|counter| counter.under_way().map(|epoch| (Arc::clone(counter), epoch)));
         Scan { number, guards: active.collect() }
     }
 
@@ -214,7 +215,8 @@ impl RetiredMemory {
     fn collect(&mut self, may_wait: bool) {
         if self.open_blocks > 0 {
             self.batches.push_back((SCANS.next(), self.open_blocks));
-            (self.open_blocks, self.open_bytes) = (0, 0);
+            self.open_blocks = 0;
+            self.open_bytes = 0;
         }
         self.free_scanned();
         if self.batches.len() > usize::from(may_wait) && self.scan.is_none() {

@@ -103,7 +103,8 @@ impl ExpiryIndex {
         if !self.by_time.remove(&place) {
             self.cold_by_time.remove(&place);
         }
-        Some(place.1)
+        let (_, key) = place;
+        Some(key)
     }
 
     /// Frees about `entries` keys of an expiry index that is being discarded. Returns whether any
@@ -126,35 +127,37 @@ mod tests {
     use super::*;
 
     proptest! {
-            #[test]
-            fn earliest_key_matches_a_reference_map(
-                steps in prop::collection::vec(
-                    (0..20u8, prop::option::of((0..50i64, any::<bool>()))),
-                    0..200,
-                ),
-            ) {
-                const NOW: i64 = 25;
-                let (mut expiries, mut model) = (ExpiryIndex::default(), BTreeMap::new());
-                for (key, next) in steps {
-                    let next = next.map(|(at, is_cold)| Deadline { at, is_cold });
-                    expiries.set(&vec![b'k'; key.into()], next);
-    expiries.defragment();
-                    match next {
-                        Some(next) => model.insert(key, next),
-                        None => model.remove(&key),
-                    };
-                    let due = |is_cold| -> BTreeSet<(i64, usize)> {
-                        let due = model.iter().filter(|(_, it)| it.is_cold == is_cold && it.at < NOW);
-                        due.map(|(key, it)| (it.at, usize::from(*key))).collect()
-                    };
-                    let first = due(false).first().map(|(_, key)| *key);
-                    prop_assert_eq!(expiries.due(NOW).map(<[u8]>::len), first);
-                    let cold = due(true).into_iter().map(|(_, key)| key);
-                    prop_assert!(expiries.cold_due(NOW).map(<[u8]>::len).eq(cold));
-                    prop_assert_eq!(expiries.len(), model.len());
-                    let key_bytes: usize = model.keys().map(|key| usize::from(*key)).sum();
-                    prop_assert_eq!(expiries.memory_bytes(), model.len() * OVERHEAD_BYTES + key_bytes);
-                }
+        #[test]
+        fn earliest_key_matches_a_reference_map(
+            steps in prop::collection::vec(
+                (0..20u8, prop::option::of((0..50i64, any::<bool>()))),
+                0..200,
+            ),
+        ) {
+            const NOW: i64 = 25;
+            let mut expiries = ExpiryIndex::default();
+            let mut model = BTreeMap::new();
+            for (key, next) in steps {
+                let next = next.map(|(at, is_cold)| Deadline { at, is_cold });
+                expiries.set(&vec![b'k'; key.into()], next);
+                expiries.defragment();
+                match next {
+                    Some(next) => model.insert(key, next),
+                    None => model.remove(&key),
+                };
+                let due = |is_cold| -> BTreeSet<(i64, usize)> {
+                    let is_due = |next: &Deadline| next.is_cold == is_cold && next.at < NOW;
+                    let due = model.iter().filter(|(_, deadline)| is_due(deadline));
+                    due.map(|(key, deadline)| (deadline.at, usize::from(*key))).collect()
+                };
+                let first = due(false).first().map(|(_, key)| *key);
+                prop_assert_eq!(expiries.due(NOW).map(<[u8]>::len), first);
+                let cold = due(true).into_iter().map(|(_, key)| key);
+                prop_assert!(expiries.cold_due(NOW).map(<[u8]>::len).eq(cold));
+                prop_assert_eq!(expiries.len(), model.len());
+                let key_bytes: usize = model.keys().map(|key| usize::from(*key)).sum();
+                prop_assert_eq!(expiries.memory_bytes(), model.len() * OVERHEAD_BYTES + key_bytes);
             }
         }
+    }
 }

@@ -45,6 +45,14 @@ pub(super) struct ExpiryQueue {
     scan: Option<(usize, u32)>,
 }
 
+/// An unpacked item of the queue: the entries at `position` in the stripe's hash table number
+/// `table` must be examined after the time `at`.
+struct Item {
+    table: usize,
+    position: u32,
+    at: i64,
+}
+
 /// The limits and the progress of one step of active expiry.
 pub(super) struct ExpiryStep {
     /// The current time of a step of active expiry, in Unix milliseconds. Keys that expire before
@@ -149,7 +157,8 @@ impl ExpiryQueue {
         counters: &StripeCounters,
         step: &mut ExpiryStep,
     ) -> Box<ExpiryQueue> {
-        let (expiring, target) = (counters.expiring.get(), target_len(counters));
+        let expiring = counters.expiring.get();
+        let target = target_len(counters);
         let mut horizon = i64::MAX;
         if target < expiring {
             let mut times = Vec::with_capacity(SAMPLE_WINDOWS * WINDOW_ENTRIES);
@@ -162,7 +171,8 @@ impl ExpiryQueue {
             }
             step.looked_at += times.len();
             let rank = times.len() * target / expiring;
-            horizon = *times.select_nth_unstable(rank).1;
+            let (_, time_at_rank, _) = times.select_nth_unstable(rank);
+            horizon = *time_at_rank;
         }
         Box::new(ExpiryQueue {
             items: BinaryHeap::with_capacity(expiring.min(target + target / 2)),
@@ -189,16 +199,16 @@ impl ExpiryQueue {
 
     /// Unpacks an item of the active expiry queue into its hash table index, hash position and
     /// expiry time.
-    fn decode(&self, item: u64) -> (usize, u32, i64) {
+    fn decode(&self, item: u64) -> Item {
         let time = (item >> TIME_SHIFT) as i64;
         let at = if time == 0 { i64::MIN } else { self.origin() + time };
-        ((item >> u32::BITS) as usize % STRIPE_SLOTS, item as u32, at)
+        Item { table: (item >> u32::BITS) as usize % STRIPE_SLOTS, position: item as u32, at }
     }
 
     /// Returns a lower bound for the expiry times of all entries in the stripe. Valid only once the
     /// scan that fills the active expiry queue is complete.
     fn next_time(&self) -> i64 {
-        self.items.peek().map_or(self.horizon, |item| self.decode(item.0).2)
+        self.items.peek().map_or(self.horizon, |Reverse(item)| self.decode(*item).at)
     }
 
     /// Pops the due items of a stripe's active expiry queue and removes their expired entries.
@@ -211,12 +221,13 @@ impl ExpiryQueue {
         counters: &StripeCounters,
         step: &mut ExpiryStep,
     ) -> bool {
-        let (now, positions) = (step.now, stripe.positions(hasher));
+        let now = step.now;
+        let positions = stripe.positions(hasher);
         while !step.is_over()
             && self.next_time() < now
             && let Some(Reverse(item)) = self.items.pop()
         {
-            let (table, position, _) = self.decode(item);
+            let Item { table, position, .. } = self.decode(item);
             step.looked_at += 1;
             // Several keys may share the position.
             let mut renewed_at = self.horizon;
@@ -276,7 +287,9 @@ impl ExpiryQueue {
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn check_invariants(&self, stripe: &StripeTables, hasher: &Hasher) {
         let mut queued = std::collections::HashMap::new();
-        for (table, position, at) in self.items.iter().map(|item| self.decode(item.0)) {
+        for Item { table, position, at } in
+            self.items.iter().map(|Reverse(item)| self.decode(*item))
+        {
             let earliest = queued.entry((table, position)).or_insert(at);
             *earliest = at.min(*earliest);
         }

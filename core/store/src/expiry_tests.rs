@@ -36,7 +36,8 @@ impl Timed {
     }
 
     fn set(&mut self, key: String, ttl_ms: i64) {
-        let (hashed, at) = (self.database.hasher().key(key.as_bytes()), self.now + ttl_ms);
+        let hashed = self.database.hasher().key(key.as_bytes());
+        let at = self.now + ttl_ms;
         self.database.set_string(&hashed, b"v", Expiry::At(at), 0);
         self.times.insert(key, at);
     }
@@ -108,7 +109,8 @@ fn renewed_keys_cost_a_constant_per_write() {
     const KEYS: usize = 5_000;
     for jitter_ms in [1, 10_000] {
         let mut timed = Timed::new();
-        let (mut writes, mut bytes_max) = (0, 0);
+        let mut writes = 0;
+        let mut bytes_max = 0;
         for tick in 0..300 {
             for _ in 0..if tick == 0 { KEYS } else { 300 } {
                 // Half of the writes renew a few hot keys.
@@ -148,7 +150,8 @@ fn writes_between_the_steps_of_a_scan_are_not_missed() {
     let mut timed = Timed::new();
     for step in 0..60 {
         for _ in 0..if step == 0 { 20_000 } else { 100 } {
-            let (number, ttl_ms) = (timed.below(30_000), timed.below(10_000));
+            let number = timed.below(30_000);
+            let ttl_ms = timed.below(10_000);
             timed.set(tagged(number), ttl_ms as i64);
         }
         timed.now += 50;

@@ -137,12 +137,12 @@ pub(crate) fn registered() -> &'static [&'static ExtensionType] {
 }
 
 pub fn type_named(name: &str) -> Option<&'static ExtensionType> {
-    registered().iter().copied().find(|it| it.name == name)
+    registered().iter().copied().find(|known| known.name == name)
 }
 
 /// Whether `name` is that of an extension type in any case, as SCAN's TYPE option may spell it.
 pub fn is_type_name(name: &str) -> bool {
-    registered().iter().any(|it| it.name.eq_ignore_ascii_case(name))
+    registered().iter().any(|known| known.name.eq_ignore_ascii_case(name))
 }
 
 impl dyn ExtensionValue {

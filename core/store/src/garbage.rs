@@ -74,10 +74,10 @@ fn free(garbage: &mut Vec<Box<dyn DropSome>>, budget: usize) -> bool {
     // A value that shares its parts frees nothing, so the extra work has a limit.
     let budget_max = budget.saturating_add(excess_bytes() / ALLOCATION_BYTES_MIN);
     for spent in (0..budget_max).step_by(AT_ONCE) {
-        let Some(value) = garbage.last_mut().filter(|_| spent < budget || excess_bytes() > 0)
-        else {
+        let Some(value) = garbage.last_mut() else { break };
+        if spent >= budget && excess_bytes() == 0 {
             break;
-        };
+        }
         if !value.drop_some(AT_ONCE) {
             garbage.pop();
         }

@@ -50,16 +50,18 @@ impl Database {
     /// Starts a journal of a locked stripe. The caller must end it with [`Self::take_journal`].
     pub fn begin_journal(&mut self, stripe: usize, id: u64, now: i64) {
         let journal = KeyJournal { id, now, existed: HashMap::new() };
-        self.stripes.get_or_create(stripe).0.journals.get_or_insert_default().0.push(journal);
+        let (data, _) = self.stripes.get_or_create(stripe);
+        data.journals.get_or_insert_default().0.push(journal);
     }
 
     /// Ends a journal. Returns `None` if the stripe's tables have been replaced meanwhile, by a
     /// flush, a swap, a load or a slot import.
     pub fn take_journal(&mut self, stripe: usize, id: u64) -> Option<KeyJournal> {
-        let journals = &mut self.stripes.get_mut(stripe)?.0.journals;
+        let (data, _) = self.stripes.get_mut(stripe)?;
+        let journals = &mut data.journals;
         let all = &mut journals.as_mut()?.0;
-        let journal = all.swap_remove(all.iter().position(|it| it.id == id)?);
-        journals.take_if(|it| it.0.is_empty());
+        let journal = all.swap_remove(all.iter().position(|journal| journal.id == id)?);
+        journals.take_if(|journals| journals.0.is_empty());
         Some(journal)
     }
 }

@@ -42,12 +42,16 @@ pub(super) const VALUE_LENGTH_BITS: u64 = (VALUE_LENGTH_FOLLOWS as u64) << VALUE
 pub(super) const HEADER_BYTES: usize = 5;
 pub(super) const HEADER_MASK: u64 = (1 << 40) - 1;
 
+/// The size of a key or value length that is too large for the header, and follows it.
+pub(super) const LENGTH_BYTES: usize = size_of::<u32>();
+const EXPIRY_BYTES: usize = size_of::<i64>();
+
 /// If key and value together exceed this many bytes, the value gets its own allocation, unless it
 /// is too short for that to help.
 const INLINE_BYTES_MAX: usize = ringfort_heap::SMALL_BYTES_MAX - FRONT_BYTES_MAX;
 /// The maximum size in bytes of the fields before the key in an entry's allocation: the header, the
 /// extra length fields of a long key and a long value, and the expiry time.
-const FRONT_BYTES_MAX: usize = HEADER_BYTES + 16;
+const FRONT_BYTES_MAX: usize = HEADER_BYTES + 2 * LENGTH_BYTES + EXPIRY_BYTES;
 const SHORT_VALUE_BYTES: usize = 64;
 
 /// The alignment of every entry. It leaves the low three bits of an entry pointer unused.
@@ -183,13 +187,13 @@ impl EntryShape {
     #[inline]
     pub(super) fn expiry_offset(&self) -> usize {
         HEADER_BYTES
-            + if self.key_bytes >= KEY_LENGTH_FOLLOWS { 4 } else { 0 }
-            + if self.value_bytes >= VALUE_LENGTH_FOLLOWS { 4 } else { 0 }
+            + if self.key_bytes >= KEY_LENGTH_FOLLOWS { LENGTH_BYTES } else { 0 }
+            + if self.value_bytes >= VALUE_LENGTH_FOLLOWS { LENGTH_BYTES } else { 0 }
     }
 
     #[inline]
     pub(super) fn key_offset(&self) -> usize {
-        self.expiry_offset() + if self.expires { 8 } else { 0 }
+        self.expiry_offset() + if self.expires { EXPIRY_BYTES } else { 0 }
     }
 
     #[inline]

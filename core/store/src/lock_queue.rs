@@ -333,7 +333,8 @@ impl<R> Round<R> {
             return self.still_waiting.push((request, place));
         }
         let has_waited_long = now_us >= place.since_us + PATIENCE_US;
-        let parked: NumberSet = place.stripes.iter().filter(|it| locks.is_parked(*it)).collect();
+        let parked: NumberSet =
+            place.stripes.iter().filter(|stripe| locks.is_parked(*stripe)).collect();
         // A request that waits for a task reserves only some of its stripes, and new units could
         // still take this one's other stripes. So this one goes without a ticket only if the
         // tickets in front await all its stripes.
@@ -363,7 +364,9 @@ impl<R> Round<R> {
             true => place.stripes,
             false => place.held_by_tasks.union(parked).union(ahead),
         };
-        place.ticket.iter_mut().for_each(|ticket| ticket.update(place.stripes, stripes));
+        if let Some(ticket) = &mut place.ticket {
+            ticket.update(place.stripes, stripes);
+        }
         self.awaited = self.awaited.union(place.stripes);
         self.reserved = self.reserved.union(stripes);
     }

@@ -125,7 +125,8 @@ impl Database {
         if !self.stripes.is_shared {
             return false;
         }
-        let (stripes, copies) = (&self.stripes, self.copies.get_or_insert_default());
+        let stripes = &self.stripes;
+        let copies = self.copies.get_or_insert_default();
         assert!(copies.epoch_guard.is_none(), "the previous point read has not ended");
         copies.epoch_guard = Some(EpochGuard::begin());
         // Each entry was valid from its first check until the last, so all were valid together.
@@ -192,7 +193,8 @@ impl Copies {
         self.next.set(0);
         self.words.clear();
         if self.string_bytes > 0 {
-            (self.strings, self.string_bytes) = (Vec::new(), 0);
+            self.strings = Vec::new();
+            self.string_bytes = 0;
         }
     }
 
@@ -228,7 +230,8 @@ impl Copies {
         key: &Key<'_>,
         limits: PointReadLimits,
     ) -> Result<(), NeedsLock> {
-        let (stripe, locks) = (key.slot.stripe(), stripes.lock_set());
+        let stripe = key.slot.stripe();
+        let locks = stripes.lock_set();
         let lock = locks.lock_of(stripe).ok_or(NeedsLock)?;
         let version = lock.begin_read().ok_or(NeedsLock)?;
         if locks.reservations().is_for_blocked_clients(stripe)
@@ -246,7 +249,8 @@ impl Copies {
                 self.copy_if_key(NonNull::new(original)?, key, unlocked, limits).transpose()
             })
         };
-        let (argument, hash) = (key.bytes.as_ptr().addr(), key.hash);
+        let argument = key.bytes.as_ptr().addr();
+        let hash = key.hash;
         self.keys.push(CopiedKey { argument, hash, stripe, version, entry: found.transpose()? });
         Ok(())
     }
@@ -367,7 +371,8 @@ unsafe fn remove_value(copy: NonNull<u8>, shape: EntryShape) {
     unsafe {
         let header = copy.cast::<u64>();
         header.write(header.read() & !(KIND_MASK << KIND_SHIFT | VALUE_LENGTH_BITS));
-        let (from, to) = (copy.add(shape.expiry_offset()), copy.add(empty.expiry_offset()));
+        let from = copy.add(shape.expiry_offset());
+        let to = copy.add(empty.expiry_offset());
         from.copy_to(to, shape.value_offset() - shape.expiry_offset());
     }
 }

@@ -119,7 +119,9 @@ impl Reservations {
     ) -> bool {
         let mut all = self.all();
         let last = all.range_mut(..priority).rfind(|(_, state)| state.reserved.meets(stripes));
-        last.map(|(_, state)| state.waiters.add(waiter)).is_some()
+        let Some((_, state)) = last else { return false };
+        state.waiters.add(waiter);
+        true
     }
 
     /// Registers `waiter` with `ticket`. Returns `false` if the ticket no longer needs any of
@@ -132,7 +134,9 @@ impl Reservations {
     ) -> bool {
         let mut all = self.all();
         let state = all.get_mut(&ticket).filter(|state| state.awaited.meets(stripes));
-        state.map(|state| state.waiters.add(waiter)).is_some()
+        let Some(state) = state else { return false };
+        state.waiters.add(waiter);
+        true
     }
 
     /// Returns `stripes` together with all stripes of each waiting request that needs one of them,
@@ -208,7 +212,9 @@ impl Ticket {
         }
         self.assign(changed, &all);
         drop(all);
-        waiters.into_iter().for_each(WaitList::wake_all);
+        if let Some(waiters) = waiters {
+            waiters.wake_all();
+        }
     }
 
     /// Gives each of `stripes` to the first of `all` tickets that reserves it.
@@ -244,7 +250,8 @@ mod tests {
         let all = Arc::<Reservations>::default();
         let kinds = [TicketKind::Request, TicketKind::Request, TicketKind::BlockedClients];
         let [mut early, mut late, mut blocked] = kinds.map(|kind| all.ticket(kind));
-        let allowed = |priority| (0..4).filter(|it| all.allow(*it, priority)).collect::<Vec<_>>();
+        let allowed =
+            |priority| (0..4).filter(|stripe| all.allow(*stripe, priority)).collect::<Vec<_>>();
         let reserve = |ticket: &mut Ticket, stripes: &[usize]| {
             ticket.update(NumberSet::default(), stripes.iter().copied().collect());
         };
@@ -276,7 +283,7 @@ mod tests {
         let (tickets, waiters): (Vec<_>, Vec<_>) = (0..4).map(queue).unzip();
         for (at, ticket) in tickets.into_iter().enumerate().take(3) {
             drop(ticket);
-            let woken: Vec<usize> = (0..4).filter(|it| waiters[*it].take_woken()).collect();
+            let woken: Vec<usize> = (0..4).filter(|index| waiters[*index].take_woken()).collect();
             assert_eq!(woken, [at + 1]);
         }
     }

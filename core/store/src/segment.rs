@@ -217,7 +217,9 @@ impl Segment {
 
     fn resize(&mut self, count: usize, position_of: impl Fn(EntryRef<'_>) -> u32) -> bool {
         let resized = self.buckets.resized(count, |word| position_of(entry(word)));
-        resized.map(|buckets| self.buckets = buckets).is_some()
+        let Some(buckets) = resized else { return false };
+        self.buckets = buckets;
+        true
     }
 
     /// Moves all entries of the hash table segment `other` into this one, leaving some room for

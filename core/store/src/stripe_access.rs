@@ -92,7 +92,10 @@ impl StripeDirectory {
             }
             _ => {
                 let slots = self.buckets[stripe].get();
-                (slots.map_or(0, |it| it[key.slot.place_in_stripe()].load(Acquire)), key.position())
+                (
+                    slots.map_or(0, |slots| slots[key.slot.place_in_stripe()].load(Acquire)),
+                    key.position(),
+                )
             }
         };
         // SAFETY: addresses are current whenever the stripe is not being changed, so this one was
@@ -171,7 +174,9 @@ pub(super) struct StripeAccess {
 impl StripeAccess {
     /// Creates the stripes of a database that is not shared with other workers.
     pub(super) fn alone(lock_set: Rc<LockSet>) -> StripeAccess {
-        let (all, directory, own) = (Arc::default(), Arc::clone(&NO_STRIPES), OwnedStripes::ALL);
+        let all = Arc::default();
+        let directory = Arc::clone(&NO_STRIPES);
+        let own = OwnedStripes::ALL;
         StripeAccess { all, directory, lock_set, own, is_shared: false, phase: false }
     }
 
@@ -358,7 +363,10 @@ impl StripeAccess {
     /// the stripe never had a key or a suspended task keeps it locked.
     #[inline]
     fn unshared_tables(&self, stripe: usize) -> Option<&StripeTables> {
-        let cell = self.directory.stripes[stripe].get().filter(|_| self.lock_set.has(stripe))?;
+        let cell = self.directory.stripes[stripe].get()?;
+        if !self.lock_set.has(stripe) {
+            return None;
+        }
         // SAFETY: as in `get`.
         Some(unsafe { &(*cell.data.get()).stripe })
     }
@@ -367,7 +375,8 @@ impl StripeAccess {
     /// its stripe's lock and its published bucket address. Does not need the stripe's lock.
     #[inline(always)]
     pub(super) fn prefetch_table(&self, slot: Slot, will_lock: bool) {
-        let (stripe, place) = (slot.stripe(), slot.place_in_stripe());
+        let stripe = slot.stripe();
+        let place = slot.place_in_stripe();
         if !self.is_shared {
             if let Some(table) = self.unshared_tables(stripe).and_then(|stripe| stripe.table(slot))
             {

@@ -86,7 +86,8 @@ impl StripeData {
         place: TableLocation,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> R {
-        let (mut f, mut result) = (Some(f), None);
+        let mut f = Some(f);
+        let mut result = None;
         self.update_with(context, slot, place, &mut |entry, hasher| {
             result = f.take().map(|f| f(entry, hasher));
         });
@@ -122,7 +123,8 @@ impl StripeData {
         let number = self.stripe.table_number(slot);
         let StripeTables { tables, due_keys, .. } = &mut self.stripe;
         let (before, after, earlier_expiry) = tables[number].update(place, |entry| {
-            let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
+            let before = entry.get().footprint();
+            let old_expiry = entry.get().expire_at();
             let next_field = entry.get().field_deadline();
             let was_extended = entry.get().is_extended_stream();
             f(entry);
@@ -164,9 +166,11 @@ impl StripeData {
         if let Some(journals) = &mut self.journals {
             journals.record(entry.get(), false);
         }
-        let (stripe, counters) = (&mut self.stripe, context.counters);
+        let stripe = &mut self.stripe;
+        let counters = context.counters;
         let positions = stripe.positions(context.hasher);
-        let (number, position) = (stripe.table_number(key.slot), positions.of_key(key));
+        let number = stripe.table_number(key.slot);
+        let position = positions.of_key(key);
         entry.get().set_phase(self.phase);
         counters.entry_bytes.change(0, entry.get().memory_bytes());
         counters.extended_streams.change(0, entry.get().is_extended_stream().into());
@@ -197,8 +201,8 @@ impl StripeData {
         key: &Key<'_>,
     ) -> Option<OwnedEntry> {
         let place = self.place_of(key)?;
-        let (number, positions) =
-            (self.stripe.table_number(key.slot), self.stripe.positions(context.hasher));
+        let number = self.stripe.table_number(key.slot);
+        let positions = self.stripe.positions(context.hasher);
         let entry =
             self.stripe.change(context.counters, number, |table| table.remove(place, positions));
         self.note_removed(context.counters, entry.get());
@@ -316,7 +320,7 @@ impl StripeData {
         is_own: bool,
     ) {
         let expire_at =
-            if is_own { self.find(key).and_then(|(_, it)| it.expire_at()) } else { None };
+            if is_own { self.find(key).and_then(|(_, entry)| entry.expire_at()) } else { None };
         if expire_at.is_some() || self.stripe.due_keys.is_some() {
             let deadline = expire_at.map(|at| Deadline { at, is_cold: false });
             let due = self.stripe.due_keys.get_or_insert_default();
@@ -349,8 +353,9 @@ impl StripeData {
             expiring: counts().map(|counts| counts.expiring).sum(),
             table_bytes: stripe.memory_bytes(),
         };
-        let (len, expiring, table_bytes) =
-            (counters.len.get(), counters.expiring.get(), counters.table_bytes.get());
+        let len = counters.len.get();
+        let expiring = counters.expiring.get();
+        let table_bytes = counters.table_bytes.get();
         assert_eq!(counted, TableCounts { len, expiring, table_bytes });
         let mut entry_bytes = 0;
         let mut extended_streams = 0;

@@ -33,6 +33,12 @@ const COMPACT_LEN_MAX: usize = 512;
 /// slots. They fit even if they all have the same slot.
 const COMPACT_LEN_ALWAYS: usize = 32;
 
+/// The keys of one hash tag crowd into 1/64 of a compact table's positions, which inflates the
+/// table. An ordinary table shrinks before it reaches this many bytes per entry, so one that
+/// exceeds that by more than the slack is converted early.
+const CROWDED_BYTES_PER_ENTRY: usize = 40;
+const CROWDED_SLACK_BYTES: usize = 256;
+
 #[derive(Default)]
 pub(super) struct StripeTables {
     /// The stripe's hash tables: none if it is empty, one for all its slots if it has few keys, or
@@ -151,9 +157,8 @@ impl StripeTables {
         }
         let Some(table) = self.tables.first() else { return Some(1) };
         let counts = table.counts();
-        // The keys of one hash tag crowd into 1/64 of the positions, which inflates the table. An
-        // ordinary table shrinks before it reaches 40 bytes per entry.
-        let is_crowded = counts.table_bytes > 40 * counts.len + 256;
+        let is_crowded =
+            counts.table_bytes > CROWDED_BYTES_PER_ENTRY * counts.len + CROWDED_SLACK_BYTES;
         let is_full = counts.len >= COMPACT_LEN_MAX;
         (is_full || is_crowded && counts.len > COMPACT_LEN_ALWAYS).then_some(STRIPE_SLOTS)
     }
@@ -174,7 +179,8 @@ impl StripeTables {
         let positions = self.positions(hasher);
         for entry in old.into_iter().flat_map(SlotTable::into_entries) {
             let key = entry.get().key();
-            let (number, position) = (self.table_number(slot_of(key)), positions.of(key));
+            let number = self.table_number(slot_of(key));
+            let position = positions.of(key);
             self.tables[number].insert(position, entry, positions);
         }
         self.expiry_queue = None;

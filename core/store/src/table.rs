@@ -724,7 +724,8 @@ impl SegmentDirectory {
             return None;
         }
         let part = &mut self.parts[number as usize];
-        (part.prefix, part.depth) = (prefix >> 1, depth - 1);
+        part.prefix = prefix >> 1;
+        part.depth = depth - 1;
         self.point_to(number);
         // The last part moves to the freed index.
         self.parts.swap_remove(other as usize);

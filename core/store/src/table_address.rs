@@ -14,6 +14,7 @@ use super::buckets::BucketAddress;
 use super::epoch;
 
 const DEPTH_SHIFT: u32 = 48;
+const DEPTH_MASK: u32 = 63;
 const ADDRESS: u64 = (1 << DEPTH_SHIFT) - 1;
 const SPLIT: u64 = 1 << 62;
 
@@ -35,7 +36,7 @@ impl TableAddress {
         if self.0 & SPLIT == 0 {
             return (BucketAddress::from_word(self.0), position);
         }
-        let depth = |word: u64| (word >> DEPTH_SHIFT) as u32 & 63;
+        let depth = |word: u64| (word >> DEPTH_SHIFT) as u32 & DEPTH_MASK;
         let first: *const AtomicU64 = ptr::with_exposed_provenance((self.0 & ADDRESS) as usize);
         let index = u64::from(position) >> (u32::BITS - depth(self.0));
         // SAFETY: the array has 2^depth elements, and is retired when it is dropped.
@@ -51,7 +52,7 @@ impl SegmentAddresses {
     /// Creates the array from a power of two of segments' buckets and depths.
     pub(super) fn new(segments: impl Iterator<Item = (BucketAddress, u32)>) -> SegmentAddresses {
         let _scope = ringfort_heap::Scope::data();
-        let words: Box<[_]> = segments.map(|it| AtomicU64::new(word_of(it))).collect();
+        let words: Box<[_]> = segments.map(|segment| AtomicU64::new(word_of(segment))).collect();
         assert!(words.len().is_power_of_two());
         SegmentAddresses(words)
     }

@@ -221,7 +221,8 @@ fn slots_are_counted_and_scanned_in_every_form_of_a_stripe() {
         for slot in Slot::all_of(0) {
             let expected = checked.model.keys().filter(|key| slot_of(key) == slot).count();
             assert_eq!(checked.database.slot_len(slot), expected);
-            let (mut next, mut seen) = (Some(0), 0);
+            let mut next = Some(0);
+            let mut seen = 0;
             while let Some(from) = next {
                 let mut positions = Vec::new();
                 next = checked.database.scan_slot(slot, from, 1, |at, _| positions.push(at));
@@ -252,7 +253,8 @@ fn a_scan_visits_each_key_once_while_its_stripe_changes_form() {
     let (stay, others) = keys.split_at(30);
     let mut checked = Checked::new();
     stay.iter().for_each(|key| checked.set(key.as_bytes(), b"v", Expiry::Clear));
-    let (mut cursor, mut seen) = (Cursor::START, HashSet::new());
+    let mut cursor = Cursor::START;
+    let mut seen = HashSet::new();
     for grow in [true, false].into_iter().cycle() {
         cursor = checked.database.scan_cells(0..SLOTS, cursor, 3, |entry| {
             assert!(seen.insert(entry.key().to_vec()), "visited twice");
@@ -299,7 +301,8 @@ fn snapshot_writes_each_key_once_while_its_stripe_changes_form() {
 fn stripes_of_any_two_forms_can_be_merged() {
     let keys = stripe_keys(1200);
     for (own, others) in [0, 100, 600].into_iter().flat_map(|own| [(own, 100), (own, 600)]) {
-        let (mut checked, mut other) = (Checked::new(), Checked::new());
+        let mut checked = Checked::new();
+        let mut other = Checked::new();
         keys[..own].iter().for_each(|key| checked.set(key.as_bytes(), b"a", Expiry::At(900)));
         checked.set(keys[1199].as_bytes(), b"a", Expiry::At(1));
         checked.expire(2, 100);
@@ -433,7 +436,9 @@ fn client_cursors_fit_36_bits_and_return_each_key_once() {
             database.set_string(&hasher.key(&key), b"v", Expiry::Clear, 0);
         }
         // Insert other keys during the first half of the scan, and remove them in the second.
-        let (mut number, mut seen, mut others) = (0, HashSet::new(), keys..keys);
+        let mut number = 0;
+        let mut seen = HashSet::new();
+        let mut others = keys..keys;
         loop {
             let mut visited = 0;
             let from = Cursor::from_number(number);
@@ -598,7 +603,9 @@ fn table_of_a_million_small_entries_costs_under_12_bytes_each() {
 
 #[test]
 fn a_snapshot_loads_into_tables_of_the_usual_size() {
-    let (hasher, mut original, mut loaded) = (Hasher::new(SEED), database(), database());
+    let hasher = Hasher::new(SEED);
+    let mut original = database();
+    let mut loaded = database();
     let names = (0..).map(|number| format!("key:{number}").into_bytes());
     for name in names.filter(|name| slot_of(name).stripe() == 0).take(10_000) {
         original.set_string(&hasher.key(&name), b"v", Expiry::Clear, 0);
@@ -611,6 +618,7 @@ fn a_snapshot_loads_into_tables_of_the_usual_size() {
         assert!(loaded.insert_loaded(&hasher.key(name), entry).is_none());
     }
     assert!(names.iter().all(|name| loaded.get(&hasher.key(name)).is_some()));
-    let (usual, bytes) = (original.table_bytes(), loaded.table_bytes());
+    let usual = original.table_bytes();
+    let bytes = loaded.table_bytes();
     assert!(bytes < usual + usual / 20, "{bytes} bytes instead of {usual}");
 }

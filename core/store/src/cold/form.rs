@@ -50,10 +50,10 @@ pub(super) fn tag_of(entry: EntryRef) -> u8 {
         Value::Extension(value) => {
             let name = value.extension_type().name;
             let mut registered = extension::registered().iter();
-            registered.position(|it| it.name == name).map(|index| TYPES.len() + index)
+            registered.position(|known| known.name == name).map(|index| TYPES.len() + index)
         }
         Value::Stream(stream) if stream.is_extended() => return EXTENDED_STREAM_TAG,
-        value => TYPES.iter().position(|it| *it == value.value_type()),
+        value => TYPES.iter().position(|known| *known == value.value_type()),
     };
     tag.expect("every type has a tag") as u8
 }
@@ -89,7 +89,7 @@ pub(super) fn encode<'a>(entry: EntryRef<'a>, scratch: &'a mut Vec<u8>) -> Recor
             (Form::Rdb, &scratch[..])
         }
     };
-    let number = FORMS.iter().position(|it| *it == form).expect("all forms are listed");
+    let number = FORMS.iter().position(|known| *known == form).expect("all forms are listed");
     RecordContent { key: entry.key(), form: number as u8, value: bytes }
 }
 

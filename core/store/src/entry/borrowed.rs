@@ -21,7 +21,7 @@ use crate::extension::ExtensionValue;
 use crate::large_string::{self, Large};
 use crate::layout::{
     ACCESS_MAX, EXPIRES_BIT, EntryShape, HEADER_BYTES, KEY_LENGTH_FOLLOWS, KEY_LENGTH_SHIFT,
-    KIND_SHIFT, PHASE_BIT, StorageKind, VALUE_LENGTH_FOLLOWS, VALUE_LENGTH_SHIFT,
+    KIND_SHIFT, LENGTH_BYTES, PHASE_BIT, StorageKind, VALUE_LENGTH_FOLLOWS, VALUE_LENGTH_SHIFT,
 };
 use crate::prefetch::{LINE_BYTES, prefetch};
 use crate::value::{Packing, StringValue, Type, Value};
@@ -73,7 +73,7 @@ impl<'a> EntryRef<'a> {
         if key_bytes == KEY_LENGTH_FOLLOWS {
             // SAFETY: this marker in the header means that the length follows it (`write_front`).
             key_bytes = unsafe { self.start.add(offset).cast::<u32>().read_unaligned() } as usize;
-            offset += 4;
+            offset += LENGTH_BYTES;
         }
         if value_bytes == VALUE_LENGTH_FOLLOWS {
             // SAFETY: as above.
@@ -241,6 +241,7 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn bytes_to_resize(&self, len: usize) -> usize {
         let Some(large) = self.share_from(SHARED_BYTES_MIN) else { return len };
+        // The entry and `large` are two references. With a third, a write must copy the string.
         let is_moved = Arc::strong_count(&large) > 2 || len > large.capacity();
         if is_moved { len } else { len.saturating_sub(large.len()) }
     }

@@ -160,7 +160,8 @@ impl OwnedEntry {
         match collection {
             Collection::Packed(packing, packed) => self.set_packed(packing, &packed),
             Collection::Large(large) => {
-                let (expire_at, access) = (self.get().expire_at(), self.get().access());
+                let expire_at = self.get().expire_at();
+                let access = self.get().access();
                 self.set_content(Content::Boxed(large), expire_at, access);
             }
         }
@@ -168,13 +169,15 @@ impl OwnedEntry {
 
     /// Replaces the value with a packed collection, keeping the expiry and access clock.
     pub fn set_packed(&mut self, packing: Packing, packed: &[u8]) {
-        let (expire_at, access) = (self.get().expire_at(), self.get().access());
+        let expire_at = self.get().expire_at();
+        let access = self.get().access();
         self.set_content(Content::Packed(packing, packed), expire_at, access);
     }
 
     /// Replaces the value with its record in the tier, keeping the expiry times and access clock.
     pub(crate) fn set_cold(&mut self, record: Record) {
-        let (expire_at, access) = (self.get().expire_at(), self.get().access());
+        let expire_at = self.get().expire_at();
+        let access = self.get().access();
         let content = Content::Cold(record, self.get().next_field_expiry());
         self.set_content(content, expire_at, access);
     }

@@ -29,7 +29,7 @@ use crate::garbage;
 use crate::large_string::{self, Large};
 use crate::layout::{
     ACCESS_MAX, EntryShape, HEADER_BYTES, HEADER_MASK, KEY_LENGTH_FOLLOWS, KEY_LENGTH_SHIFT,
-    PHASE_BIT, StorageKind, VALUE_LENGTH_FOLLOWS, fits_inline,
+    LENGTH_BYTES, PHASE_BIT, StorageKind, VALUE_LENGTH_FOLLOWS, fits_inline,
 };
 use crate::value::{LargeValue, Packing};
 
@@ -82,7 +82,8 @@ impl OwnedEntry {
     /// Renames the entry, keeping its value, expiry and access clock.
     pub fn with_key(mut self, key: &[u8]) -> OwnedEntry {
         let shape = self.get().shape();
-        let (expire_at, access) = (self.get().expire_at(), self.get().access());
+        let expire_at = self.get().expire_at();
+        let access = self.get().access();
         // Move an out-of-line value without copying it. The old entry is left as an integer, which
         // owns nothing.
         let content = match shape.kind {
@@ -190,7 +191,9 @@ impl OwnedEntry {
     /// is first converted to its decimal string. The encoding becomes `raw`.
     pub fn resize_string(&mut self, bytes: usize) {
         let entry = self.get();
-        let (old, access, expire_at) = (entry.shape(), entry.access(), entry.expire_at());
+        let old = entry.shape();
+        let access = entry.access();
+        let expire_at = entry.expire_at();
         match old.kind {
             StorageKind::Large => {
                 let mut large = self.take_large();
@@ -245,8 +248,10 @@ impl OwnedEntry {
             StorageKind::Large => {
                 let mut large = self.take_large();
                 let bytes = large_string::bytes_mut(&mut large);
-                let (start, length) = (bytes.as_mut_ptr(), bytes.len());
-                let (expire_at, access) = (self.get().expire_at(), self.get().access());
+                let start = bytes.as_mut_ptr();
+                let length = bytes.len();
+                let expire_at = self.get().expire_at();
+                let access = self.get().access();
                 self.set_content(Content::Large(large), expire_at, access);
                 // SAFETY: after `bytes_mut` the entry holds the only reference, so nothing else
                 // reads these bytes while the entry is borrowed mutably.
@@ -260,7 +265,9 @@ impl OwnedEntry {
     /// else changes.
     pub(crate) fn defragment(&mut self, mover: &mut Mover) {
         let entry = self.get();
-        let (shape, expire_at, access) = (entry.shape(), entry.expire_at(), entry.access());
+        let shape = entry.shape();
+        let expire_at = entry.expire_at();
+        let access = entry.access();
         if mover.wants(self.start.addr().get(), shape.layout()) {
             let start = allocate(shape);
             // SAFETY: both allocations have this layout. The copy takes ownership of an out-of-line
@@ -284,7 +291,8 @@ impl OwnedEntry {
     pub(crate) fn mark_raw(&mut self) {
         let shape = self.get().shape();
         if shape.kind == StorageKind::Inline {
-            let (expire_at, access) = (self.get().expire_at(), self.get().access());
+            let expire_at = self.get().expire_at();
+            let access = self.get().access();
             // SAFETY: the kind changes no offset.
             unsafe {
                 write_front(
@@ -325,7 +333,9 @@ impl OwnedEntry {
     fn take_large(&mut self) -> Arc<Large> {
         let entry = self.get();
         let shape = entry.shape();
-        let (large, expire_at, access) = (entry.large(shape), entry.expire_at(), entry.access());
+        let large = entry.large(shape);
+        let expire_at = entry.expire_at();
+        let access = entry.access();
         // SAFETY: the kind changes no offset. The pointer came from `Arc::into_raw`, and its
         // reference passes to the caller.
         unsafe {
@@ -344,7 +354,8 @@ impl OwnedEntry {
     fn take_boxed(&mut self) -> LargeValue {
         let entry = self.get();
         let shape = entry.shape();
-        let (expire_at, access) = (entry.expire_at(), entry.access());
+        let expire_at = entry.expire_at();
+        let access = entry.access();
         // SAFETY: the kind changes no offset, and it determines the type of box that
         // `write_content` stored. Ownership of the box passes to the caller.
         unsafe {
@@ -375,7 +386,9 @@ impl OwnedEntry {
     /// until it gets new content.
     fn take_record(&mut self) -> Record {
         let entry = self.get();
-        let (shape, expire_at, access) = (entry.shape(), entry.expire_at(), entry.access());
+        let shape = entry.shape();
+        let expire_at = entry.expire_at();
+        let access = entry.access();
         assert_eq!(shape.kind, StorageKind::Cold);
         // SAFETY: the kind changes no offset. `write_content` has stored a record, whose ownership
         // passes to the caller. Point reads never follow it, so it need not be retired.
@@ -507,10 +520,12 @@ impl Buffer for PackedMut<'_> {
     fn splice(&mut self, at: usize, removed: usize, inserted: usize) {
         let entry = &mut *self.entry;
         let old = entry.get().shape();
-        let (expire_at, access) = (entry.get().expire_at(), entry.get().access());
+        let expire_at = entry.get().expire_at();
+        let access = entry.get().access();
         let behind = old.value_bytes - (at + removed);
         let new = EntryShape { value_bytes: old.value_bytes - removed + inserted, ..old };
-        let (old_offset, new_offset) = (old.value_offset(), new.value_offset());
+        let old_offset = old.value_offset();
+        let new_offset = new.value_offset();
         if old.allocated_bytes() == new.allocated_bytes() {
             // SAFETY: all ranges are within the allocation, which has room for both shapes. The
             // range that is further in the direction of the move is copied first, so nothing is
@@ -581,11 +596,11 @@ unsafe fn write_front(start: NonNull<u8>, shape: EntryShape, expire_at: Option<i
         start.add(4).write((header >> 32) as u8);
         if shape.key_bytes >= KEY_LENGTH_FOLLOWS {
             start.add(offset).cast::<u32>().write_unaligned(shape.key_bytes as u32);
-            offset += 4;
+            offset += LENGTH_BYTES;
         }
         if shape.value_bytes >= VALUE_LENGTH_FOLLOWS {
             start.add(offset).cast::<u32>().write_unaligned(shape.value_bytes as u32);
-            offset += 4;
+            offset += LENGTH_BYTES;
         }
         if let Some(at) = expire_at {
             start.add(offset).cast::<i64>().write_unaligned(at);

@@ -97,7 +97,9 @@ impl EntryRef<'_> {
     #[inline]
     pub(crate) fn is_extended_stream(&self) -> bool {
         match StorageKind::from_bits(self.header() >> KIND_SHIFT) {
-            StorageKind::Stream => matches!(self.value(), Value::Stream(it) if it.is_extended()),
+            StorageKind::Stream => {
+                matches!(self.value(), Value::Stream(stream) if stream.is_extended())
+            }
             StorageKind::Cold => self.with_record(Record::tag) == Some(cold::EXTENDED_STREAM_TAG),
             _ => false,
         }

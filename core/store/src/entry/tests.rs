@@ -32,7 +32,8 @@ fn every_change_keeps_key_value_and_expiry() {
         let key = vec![b'k'; key_bytes];
         for from in lengths {
             for to in lengths {
-                let (old, new) = (vec![b'a'; from], vec![b'b'; to]);
+                let old = vec![b'a'; from];
+                let new = vec![b'b'; to];
                 let mut entry = OwnedEntry::string(&key, &old, None, 7);
                 check(&entry, &key, StringValue::Bytes(&old), None);
                 entry.set_expiry(Some(5));

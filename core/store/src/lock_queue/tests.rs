@@ -170,7 +170,8 @@ fn requests_for_all_stripes_behind_an_endless_task_delay_nobody_else() {
 /// Regression: a script starved that needed all stripes only when it was retried.
 #[test]
 fn a_request_reserves_the_stripes_of_its_last_attempt() {
-    let (locks, mut queue) = (LockSet::of_all(), LockQueue::default());
+    let locks = LockSet::of_all();
+    let mut queue = LockQueue::default();
     queue.push((), NumberSet::of(1), RequestKind::Plain, &locks, 0);
     let (mut round, mut waiting) = queue.begin_round();
     let ((), mut place) = waiting.remove(0);

@@ -77,7 +77,9 @@ impl StripeLock {
     #[cold]
     pub fn wake_first(&self) {
         let first = self.waiters().take_first();
-        first.iter().for_each(|waiter| waiter.wake());
+        if let Some(waiter) = &first {
+            waiter.wake();
+        }
     }
 
     /// Marks the held stripe lock as parked: it stays locked for a suspended task, which may be
@@ -117,7 +119,9 @@ impl StripeLock {
     /// release. `leaving` is a worker that no longer waits.
     pub fn pass_on(&self, leaving: Option<&Arc<Waiter>>) {
         let mut waiters = self.waiters();
-        leaving.into_iter().for_each(|waiter| waiters.remove(waiter));
+        if let Some(waiter) = leaving {
+            waiters.remove(waiter);
+        }
         if waiters.is_empty() {
             return;
         }

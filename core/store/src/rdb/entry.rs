@@ -25,6 +25,9 @@ pub enum AccessHint {
 /// time, idle time, type, and two lengths.
 const FRONT_BYTES_MAX: usize = 9 + 1 + length::BYTES_MAX + 1 + 2 * length::BYTES_MAX;
 
+/// The length of the longest `i64` as decimal text, with its sign.
+const INTEGER_DIGITS_MAX: usize = 20;
+
 /// Appends a key with its value, expiry time and LRU or LFU hint to `out`, in RDB format.
 /// `expire_at` is in milliseconds since the Unix epoch. The key is written as a plain string, which
 /// is cheapest and which all readers accept.
@@ -39,7 +42,7 @@ pub fn write_entry(
 ) {
     let value_bytes = match value {
         Value::String(StringValue::Bytes(bytes)) | Value::Packed(_, bytes) => bytes.len(),
-        Value::String(StringValue::Integer(_)) => 20,
+        Value::String(StringValue::Integer(_)) => INTEGER_DIGITS_MAX,
         _ => 0,
     };
     // Reserve once instead of growing several times.

@@ -29,7 +29,8 @@ pub(super) struct ExtensionSlices {
 impl ExtensionSlices {
     pub(super) fn new(value: &dyn ExtensionValue, format: Format) -> ExtensionSlices {
         let ExtensionType { name, version, .. } = value.extension_type();
-        let (id, fields) = (Some(module::type_id(name, *version)), value.save().into());
+        let id = Some(module::type_id(name, *version));
+        let fields = value.save().into();
         ExtensionSlices { id, fields, compress: format.compress, next_part: 0, measured: Some(0) }
     }
 
@@ -112,7 +113,8 @@ pub(super) struct ExtensionDecoder {
 
 impl ExtensionDecoder {
     pub(super) fn begin(input: &mut Input) -> Result<ExtensionDecoder, DecodeError> {
-        let (at, module_type) = (input.position(), length::parse_plain(input)?);
+        let at = input.position();
+        let module_type = length::parse_plain(input)?;
         let extension_type = extension::type_named(&module::type_name(module_type));
         let extension_type = extension_type.ok_or(DecodeError::ModuleValue { at, module_type })?;
         let version = module::type_version(module_type);

@@ -18,6 +18,10 @@ pub const BYTES_MAX: usize = 9;
 /// length.
 pub const SPECIAL: u8 = 0b1100_0000;
 
+/// The first bytes of 32-bit and 64-bit lengths.
+const FOUR_BYTES_FOLLOW: u8 = 0x80;
+const EIGHT_BYTES_FOLLOW: u8 = 0x81;
+
 /// A decoded RDB length field: a length, or a marker for an integer or compressed string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
@@ -35,10 +39,10 @@ pub fn write(out: &mut Vec<u8>, length: u64) {
     } else if length < 1 << 14 {
         out.extend_from_slice(&(length as u16 | 1 << 14).to_be_bytes());
     } else if let Ok(length) = u32::try_from(length) {
-        out.push(0x80);
+        out.push(FOUR_BYTES_FOLLOW);
         out.extend_from_slice(&length.to_be_bytes());
     } else {
-        out.push(0x81);
+        out.push(EIGHT_BYTES_FOLLOW);
         out.extend_from_slice(&length.to_be_bytes());
     }
 }
@@ -52,8 +56,8 @@ pub fn parse(input: &mut Input) -> Result<Length, DecodeError> {
         0 => u64::from(first),
         1 => u64::from(first & 0x3f) << 8 | u64::from(input.byte()?),
         3 => return Ok(Length::Special(first & !SPECIAL)),
-        _ if first == 0x80 => u64::from(u32::from_be_bytes(input.array()?)),
-        _ if first == 0x81 => u64::from_be_bytes(input.array()?),
+        _ if first == FOUR_BYTES_FOLLOW => u64::from(u32::from_be_bytes(input.array()?)),
+        _ if first == EIGHT_BYTES_FOLLOW => u64::from_be_bytes(input.array()?),
         _ => {
             let at = input.position() - 1;
             return Err(Input::malformed(at, "invalid length encoding"));

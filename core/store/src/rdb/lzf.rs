@@ -30,7 +30,8 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     let bytes_max = input.len() - SAVING_BYTES_MIN;
     let mut out = Vec::with_capacity(bytes_max.min(1 << 16));
     let mut recent = MatchTable::new(input.len());
-    let (mut at, mut literals_from) = (0, 0);
+    let mut at = 0;
+    let mut literals_from = 0;
     while let Some(found) = recent.next_match(input, at) {
         let length = match_length(&input[found.earlier..], &input[found.at..]);
         write_literals(&mut out, &input[literals_from..found.at]);
@@ -133,7 +134,8 @@ fn write_literals(out: &mut Vec<u8>, literals: &[u8]) {
 }
 
 fn write_reference(out: &mut Vec<u8>, length: usize, distance: usize) {
-    let (length, distance) = (length - 2, distance - 1);
+    let length = length - 2;
+    let distance = distance - 1;
     let upper = (distance >> 8) as u8;
     if length < 7 {
         out.push((length as u8) << 5 | upper);

@@ -107,6 +107,8 @@ pub fn type_name(id: u64) -> String {
 }
 
 pub(super) fn type_id(name: &str, version: u16) -> u64 {
-    let digit = |byte| CHARACTERS.iter().position(|it| *it == byte).expect("a valid name") as u64;
+    let digit = |byte| {
+        CHARACTERS.iter().position(|character| *character == byte).expect("a valid name") as u64
+    };
     name.bytes().fold(0, |id, byte| id << 6 | digit(byte)) << VERSION_BITS | u64::from(version)
 }

@@ -74,7 +74,8 @@ impl Pieces {
 
     /// Continues the CRC-64 `seed` over all bytes, in order.
     pub fn checksum(&self, seed: u64) -> u64 {
-        let (mut crc, mut from) = (seed, 0);
+        let mut crc = seed;
+        let mut from = 0;
         for (at, piece) in &self.referred {
             crc = crc64::checksum(crc64::checksum(crc, &self.tail[from..*at]), piece);
             from = *at;

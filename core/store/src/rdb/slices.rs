@@ -95,7 +95,8 @@ mod tests {
         /// Adds an element to each test collection, or removes it if it is present. The element is
         /// `number` as text, padded to `length` bytes.
         fn change(&mut self, number: u32, length: usize) {
-            let (hasher, limit) = (hasher(), Limit::Count(5));
+            let hasher = hasher();
+            let limit = Limit::Count(5);
             let mut text = number.to_string().into_bytes();
             text.resize(text.len().max(length), b'x');
             let hash = hasher.hash(&text);

@@ -105,7 +105,8 @@ pub(super) fn parse_header(input: &mut Input) -> Result<Header, DecodeError> {
     Ok(match length::parse(input)? {
         Length::Plain(length) => Header::Plain { length: checked(length)? },
         Length::Special(LZF) => {
-            let (stored_bytes, length) = (length::parse_plain(input)?, length::parse_plain(input)?);
+            let stored_bytes = length::parse_plain(input)?;
+            let length = length::parse_plain(input)?;
             Header::Compressed { stored_bytes: checked(stored_bytes)?, length: checked(length)? }
         }
         Length::Special(encoding) => Header::Integer(integer(input, at, encoding)?),

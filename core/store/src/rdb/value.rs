@@ -10,6 +10,7 @@ use ringfort_collections::Limits;
 use super::decoder::ValueDecoder;
 use super::hash::Templates;
 use super::input::{DecodeError, Input};
+use super::version::VALKEY_80;
 use super::{extension, hash, list, set, sorted_set, stream, string};
 use crate::{Collection, Hasher, Packing, StringValue, Value};
 
@@ -76,7 +77,7 @@ pub enum RdbFlavor {
 impl RdbFlavor {
     /// Returns Valkey for RDB versions from 80 onwards, and Redis for lower ones.
     pub fn of_version(version: u16) -> RdbFlavor {
-        if version >= 80 { RdbFlavor::Valkey } else { RdbFlavor::Redis }
+        if version >= VALKEY_80 { RdbFlavor::Valkey } else { RdbFlavor::Redis }
     }
 }
 

@@ -312,9 +312,11 @@ fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher) -> &'e mut Hash {
 pub fn unpacked(packed: &[u8], hasher: &Hasher) -> Hash {
     let mut hash = Hash::new();
     let mut elements = Listpack::new(packed).iter();
-    let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let mut name_digits = itoa::Buffer::new();
+    let mut value_digits = itoa::Buffer::new();
     while let (Some(name), Some(value)) = (elements.next(), elements.next()) {
-        let (name, value) = (name.text(&mut name_digits), value.text(&mut value_digits));
+        let name = name.text(&mut name_digits);
+        let value = value.text(&mut value_digits);
         hash.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
     }
     hash
@@ -381,7 +383,8 @@ mod tests {
             let hasher = hasher();
             let mut entry =
                 OwnedEntry::packed(b"key", Packing::Hash, Packing::Hash.empty(), None, 0);
-            let (mut model, mut is_large) = (Model::new(), false);
+            let mut model = Model::new();
+            let mut is_large = false;
             for step in steps {
                 match step {
                     Step::Set(number, value, expiry) => {

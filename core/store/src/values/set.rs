@@ -483,10 +483,12 @@ mod tests {
         fn every_encoding_behaves_like_a_set(
             steps in prop::collection::vec((any::<bool>(), member()), 0..60),
         ) {
-            let (hasher, limits) = (hasher(), small_limits());
+            let hasher = hasher();
+            let limits = small_limits();
             let mut entry = OwnedEntry::packed(b"key", Packing::Intset, Packing::Intset.empty(), None, 0);
             let mut builder = SetBuilder::new(&hasher, limits);
-            let (mut model, mut all) = (BTreeSet::new(), BTreeSet::new());
+            let mut model = BTreeSet::new();
+            let mut all = BTreeSet::new();
             for (adds, member) in steps {
                 if adds {
                     let is_new = model.insert(member.clone());

@@ -192,7 +192,8 @@ impl<'a> SortedSetView<'a> {
             MemberBound::Included(member) => self.members_before(member, is_end),
             MemberBound::Excluded(member) => self.members_before(member, !is_end),
         };
-        let (start, end) = (count(range.min, false), count(range.max, true));
+        let start = count(range.min, false);
+        let end = count(range.max, true);
         start..end.max(start)
     }
 
@@ -215,7 +216,8 @@ impl<'a> SortedSetView<'a> {
         if ranks.is_empty() {
             return;
         }
-        let (count, last) = (ranks.len(), ranks.end - 1);
+        let count = ranks.len();
+        let last = ranks.end - 1;
         match (self, reverse) {
             (SortedSetView::Packed(packed), false) => {
                 packed.from(ranks.start).take(count).for_each(|pair| f(pair.member, pair.score));
@@ -305,7 +307,8 @@ pub fn update(
         ValueMut::Packed(Packing::SortedSet, mut buffer) => {
             let mut packed = PackedMut::new(&mut buffer);
             let view = packed.view();
-            let (len, bytes) = (view.len(), view.listpack().bytes().len());
+            let len = view.len();
+            let bytes = view.listpack().bytes().len();
             let found = view.find(member).map(|pair| (pair.position, pair.score));
             let old = found.map(|(_, score)| score);
             let Some(score) = f(old) else { return old };
@@ -403,7 +406,8 @@ impl ScoredMembers {
     /// Returns the score of the member that was pushed as number `index`, counting from 0.
     #[inline]
     pub fn score_mut(&mut self, index: usize) -> &mut f64 {
-        &mut self.ends[index].1
+        let (_, score) = &mut self.ends[index];
+        score
     }
 
     /// Returns the members and scores in the order in which they were pushed.

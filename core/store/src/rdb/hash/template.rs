@@ -25,6 +25,10 @@ use crate::rdb::input::{DecodeError, Input};
 use crate::rdb::value::{DecodeContext, type_byte};
 use crate::rdb::{length, string};
 
+/// The encodings of the field names in a payload.
+const NAMES_AS_LISTPACK: u64 = 0;
+const NAMES_AS_STRINGS: u64 = 1;
+
 type Names = Vec<Box<[u8]>>;
 
 /// The hash templates of one RDB file, by ID: lists of field names that several hashes share.
@@ -105,11 +109,11 @@ impl Templates {
 fn parse_names(input: &mut Input) -> Result<Names, DecodeError> {
     let at = input.position();
     match length::parse_plain(input)? {
-        0 => {
+        NAMES_AS_LISTPACK => {
             let (blob, _) = parse_listpack(input)?;
             Ok(Listpack::new(&blob).iter().map(|name| name.to_vec().into()).collect())
         }
-        1 => {
+        NAMES_AS_STRINGS => {
             let mut names = Names::new();
             for _ in 0..length::parse_plain(input)? {
                 names.push((&*string::parse_bytes(input)?).into());
@@ -151,7 +155,8 @@ mod tests {
     fn contents(collection: &Collection) -> String {
         let mut fields = Vec::new();
         HashView::whole(collection.get()).expect("a hash").for_each(|name, found| {
-            let (name, value) = (name.to_vec(), found.value.to_vec());
+            let name = name.to_vec();
+            let value = found.value.to_vec();
             fields.push(format!("{}={}", name.escape_ascii(), value.escape_ascii()));
         });
         fields.sort();

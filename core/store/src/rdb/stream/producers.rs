@@ -30,15 +30,18 @@ impl ProducersDecoder {
                 Ok((string::parse_bytes(input)?.into_owned(), Repeat::default()))
             })?;
             records.run(input, |input| {
-                let (iid, id) = (string::parse_bytes(input)?, parse_id(input)?);
+                let iid = string::parse_bytes(input)?;
+                let id = parse_id(input)?;
                 decoded.record(name, &iid, id);
                 Ok(())
             })?;
             self.producer = None;
             Ok(())
         })?;
-        (decoded.added, decoded.duplicates) =
-            (length::parse_plain(input)?, length::parse_plain(input)?);
+        let added = length::parse_plain(input)?;
+        let duplicates = length::parse_plain(input)?;
+        decoded.added = added;
+        decoded.duplicates = duplicates;
         Ok(self.decoded.take().filter(|producers| !producers.is_unused()))
     }
 }

@@ -218,7 +218,9 @@ impl Cursor {
                 }
                 WritePhase::Producers => {
                     let start = self.producer.clone();
-                    for (name, producer) in producers.iter_from(start.as_ref().map(|it| &it[..])) {
+                    for (name, producer) in
+                        producers.iter_from(start.as_ref().map(|name| &name[..]))
+                    {
                         if out.len() >= full {
                             return false;
                         }

@@ -35,7 +35,8 @@ pub fn choose<'a>(
     }
     // Select each member with the probability `wanted` / `left` (Knuth, "Selection sampling
     // technique").
-    let (mut wanted, mut left) = (count, len);
+    let mut wanted = count;
+    let mut left = len;
     set.each_while(|member| {
         if wanted > 0 && ((u128::from(random()) * left as u128) >> 64) < wanted as u128 {
             f(member);
