@@ -7,6 +7,7 @@
 use crate::rdb::AccessHint;
 
 const CLOCK_BITS: u32 = 21;
+/// The bits of an access clock. The LRU clock wraps around after this value.
 pub const CLOCK_MASK: u32 = (1 << CLOCK_BITS) - 1;
 
 /// With LFU, the counter is in the low bits of the clock, and the minutes are above it.
@@ -39,11 +40,13 @@ impl AccessClock {
     }
 }
 
+/// Returns the LRU clock for the time `now`, in Unix milliseconds.
 #[inline]
 pub fn lru_clock(now: i64) -> u32 {
     (now / 1000) as u32 & CLOCK_MASK
 }
 
+/// Returns the minutes of the LFU clock for the time `now`, in Unix milliseconds.
 #[inline]
 pub fn minutes_clock(now: i64) -> u32 {
     (now / 60_000) as u32 & MINUTES_MASK

@@ -20,8 +20,8 @@
 //! written in slices. Its bytes must be contiguous: until its last slice is fetched,
 //! [`SnapshotPart::is_open`] is set and other buffered entries wait.
 //!
-//! A snapshot for Ringfort replicas may *omit* an entry in step 3, if
-//! the log overwrites it.
+//! Buffering an old state is wasted if the replication log overwrites that entry anyway. So a
+//! snapshot for Ringfort replicas may *omit* such an entry in step 3.
 //!
 //! A cold entry is not serialized here. It is passed on as a [`CapturedCold`], whose record the
 //! caller reads.
@@ -99,7 +99,7 @@ struct CaptureProgress {
 pub(super) struct Capture {
     number: usize,
     options: CaptureOptions,
-    /// What the entries' access clocks held when the snapshot started.
+    /// The meaning of the entries' access clocks (LRU or LFU) when the snapshot started.
     clock: AccessClock,
     /// The index of the stripe's hash table in which the snapshot's scan continues, at `position`.
     table: usize,
@@ -114,6 +114,7 @@ pub(super) struct Capture {
     /// Large entries that the snapshot serializes in slices. Once the first has started, its output
     /// is fetched before the buffers in `parts`.
     held: VecDeque<SlicedEntry>,
+    /// The cold entries that the next part passes on.
     cold: Vec<CapturedCold>,
     omission: Omission,
     /// The number of entries of the snapshot point that are neither serialized nor omitted.
@@ -307,7 +308,8 @@ impl Capture {
                 part.entries += 1;
                 self.drop_first_held();
             } else if part.bytes.len() == written {
-                // The step was spent on measuring a string.
+                // The step only measured the length of a long string, and wrote nothing. Continuing
+                // would make this call unbounded.
                 break;
             }
         }
@@ -335,8 +337,9 @@ impl Capture {
         }
     }
 
-    /// Handles a flush of the stripe. Calls `share` for the removed tables if they have entries to
-    /// serialize, unless it `omits` those.
+    /// Handles a flush of the stripe. If the removed tables have entries to serialize, calls
+    /// `share` to keep them. With `omits`, those entries are left out instead, unless omission is
+    /// forbidden.
     pub(super) fn handle_flush(&mut self, omits: bool, share: impl FnOnce() -> CapturedTables) {
         if self.flushed.is_some() || self.left == 0 || self.progress.is_aborted.load(Relaxed) {
             return;
@@ -493,8 +496,9 @@ impl Database {
         }
     }
 
-    /// Takes a cold entry for the running snapshot, if it refers to the record `id` and the snapshot
-    /// has not reached it. So records can be serialized in the order of the file.
+    /// Takes a cold entry for the running snapshot, if it refers to the record `id` and the
+    /// snapshot has not reached it. This lets the caller read the records in the order of the
+    /// tier's file, instead of at random.
     pub fn capture_record(&mut self, key: &Key<'_>, id: ExtentId) -> Option<CapturedCold> {
         let (capture, entry) = self.claim_if(key, |entry| entry.record_id() == Some(id))?;
         Some(capture.describe_cold(entry, entry.extent().expect("the entry is cold")))
@@ -558,6 +562,7 @@ impl Database {
         }
     }
 
+    /// Whether a snapshot of this worker's stripes is in progress.
     pub fn is_captured(&self) -> bool {
         !self.captured.is_empty()
     }
@@ -606,7 +611,8 @@ impl Database {
             };
             let Some(next) = next else { return Some(SnapshotPart::default()) };
             let data = stripes.get_for_snapshot(next.stripe).expect("a captured stripe exists");
-            // Writers keep the usual size, because every stripe may have a buffer of theirs.
+            // Writing commands may fill a buffer in every stripe, and large ones would waste
+            // memory. So the larger size applies only during this call.
             if let Some(capture) = &mut data.capture {
                 capture.options.part_bytes *= scale;
             }

@@ -22,6 +22,7 @@ pub(super) struct ChangeFeed {
     changes: KeyChanges,
 }
 
+/// The changes that one worker has made to the observed keys of a database.
 #[derive(Default)]
 pub struct KeyChanges {
     /// The keys that may have been created, modified or removed. A key may be repeated.
@@ -76,7 +77,8 @@ impl ChangeFeed {
 }
 
 impl Database {
-    /// Records the changes of the keys that `filter` covers from now on, or of none without one.
+    /// Records the changes of the keys that `filter` covers from now on. `None` stops the
+    /// recording.
     pub fn observe(&mut self, filter: Option<Arc<dyn KeyFilter>>) {
         let changes = self.take_changes().unwrap_or_default();
         self.feed = filter.map(|filter| Box::new(ChangeFeed { filter, changes }));
@@ -101,7 +103,8 @@ impl Database {
         }
     }
 
-    /// Call this before changing the entry of `key`, if it may have one.
+    /// Records the stored entry of `key`, if there is one, in the feed. Call it before changing
+    /// that entry. `is_released` says that its value leaves the database.
     #[inline]
     pub(super) fn before_change(&mut self, key: &Key, is_released: bool) {
         if self.feed.is_some() {

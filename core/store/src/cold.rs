@@ -82,8 +82,8 @@ impl Database {
         true
     }
 
-    /// Replaces the value of `key` with `record`, which must contain the same. Does nothing if the
-    /// key is missing.
+    /// Replaces the value of `key` with `record`, which must contain the same value. Does nothing
+    /// if the key is missing.
     pub fn make_cold(&mut self, key: &Key, record: Record) {
         self.rearrange(key, |entry| entry.set_cold(record));
     }
@@ -103,7 +103,8 @@ impl Database {
         self.rearrange(key, |entry| restore(entry, content, context)).transpose()
     }
 
-    /// Appends a record to `tier` again, if `key` still refers to it. Returns whether it does.
+    /// Appends the record `id` to `tier` again, and points `key` to the new copy. Returns `false`
+    /// and does nothing if `key` no longer refers to that record.
     pub fn relocate(
         &mut self,
         key: &Key,
@@ -125,7 +126,8 @@ impl Database {
             && self.get(key).and_then(|entry| entry.record_id()) == Some(id)
     }
 
-    /// Calls `f` to change how the value of `key` is stored, but not what it is.
+    /// Calls `f` to move the value of `key` to or from the tier. `f` must not change the value
+    /// itself, because snapshots and the change feed are not told.
     fn rearrange<R>(&mut self, key: &Key, f: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
         let (data, context) = self.used_stripe_mut(key.slot)?;
         let place = data.place_of(key)?;

@@ -93,7 +93,8 @@ pub(super) fn add_dataset_bytes(bytes: isize) {
     DATASET_BYTES.set(DATASET_BYTES.get() + bytes);
 }
 
-/// Replaces [`thread_dataset_bytes`], for a simulation in which workers take turns on one thread.
+/// Replaces [`thread_dataset_bytes`], for a simulation that runs several workers on one thread.
+/// Returns the old value.
 pub fn swap_thread_dataset_bytes(bytes: isize) -> isize {
     DATASET_BYTES.replace(bytes)
 }
@@ -110,6 +111,7 @@ impl DatasetCharge {
         charge
     }
 
+    /// Increases the charge, or decreases it if `bytes` is negative.
     pub fn add(&mut self, bytes: isize) {
         self.0 += bytes;
         add_dataset_bytes(bytes);

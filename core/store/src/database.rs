@@ -33,6 +33,7 @@ use crate::random::below;
 /// How a write changes the key's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
+    /// Keep the current expiry time, if there is one.
     Keep,
     Clear,
     /// Expire at this time, in milliseconds since the Unix epoch.
@@ -58,6 +59,7 @@ pub struct Databases {
 }
 
 impl Databases {
+    /// Creates `count` empty databases.
     pub fn new(count: usize) -> Databases {
         let all = (0..count).map(|_| Arc::default()).collect();
         Databases { locks: Arc::default(), all }
@@ -110,6 +112,8 @@ impl OldAccess<'_> {
     }
 }
 
+/// One worker's handle to a database. It panics on access to a key whose stripe the worker has not
+/// locked, unless a point read has copied that key.
 pub struct Database {
     pub(super) hasher: Hasher,
     pub(super) stripes: StripeAccess,
@@ -170,6 +174,7 @@ impl Database {
         self.stripes.own_counters().map(|counters| counters.len.get()).sum()
     }
 
+    /// Whether the stripes that this worker owns have no keys.
     pub fn is_empty(&self) -> bool {
         self.stripes.own_counters().all(|counters| counters.len.get() == 0)
     }
@@ -261,7 +266,8 @@ impl Database {
         self.entry_bytes() + self.table_bytes()
     }
 
-    /// Returns the bytes that find the stripes, which remain when the database is emptied.
+    /// Returns the bytes used by the directory of stripes, which stays allocated when the database
+    /// is emptied.
     pub fn directory_bytes(&self) -> usize {
         self.stripes.directory_bytes()
     }
@@ -329,6 +335,7 @@ impl Database {
         self.find_inline(key)
     }
 
+    /// Like [`Self::find`], but always inlined, for the hottest callers.
     #[inline(always)]
     pub fn find_inline(&self, key: &Key<'_>) -> Option<(EntryLocation, EntryRef<'_>)> {
         let (place, entry) = match self.stripes.lock_set().has(key.slot.stripe()) {
@@ -468,6 +475,7 @@ impl Database {
         data.stripe.table_mut(key.slot).expect("the entry was just inserted").string_mut(place)
     }
 
+    /// Calls `update` with the entry of `key`, or inserts the one from `create` if there is none.
     #[inline]
     fn upsert(
         &mut self,
@@ -529,8 +537,9 @@ impl Database {
         old
     }
 
-    /// Like [`Database::insert`], for the entries of a snapshot. Ringfort's, and those of a cluster,
-    /// arrive slot by slot, so each table can start at about its final size.
+    /// Like [`Database::insert`], for the entries of a snapshot that is being loaded. In a snapshot
+    /// from Ringfort or from a cluster node, the entries arrive slot by slot. So each table starts
+    /// at the size of those before it, which saves growing it step by step.
     pub fn insert_loaded(&mut self, key: &Key<'_>, entry: OwnedEntry) -> Option<OwnedEntry> {
         let (data, context) = self.stripe_mut(key.slot);
         data.stripe.reserve_like_neighbors(context.counters, key.slot);
@@ -549,7 +558,7 @@ impl Database {
     // --- Operations on the stripes that the worker owns ---
     //
     // They cover only the owned stripes that the worker has locked. That is all of them when a task
-    // has locked every stripe and lends each worker its own.
+    // has locked every stripe and gives each worker access to those that it owns.
 
     /// Prepares this empty database to be merged into `other` with [`Self::absorb`]: copies the
     /// phase bit with which snapshots of `other` mark entries as serialized.
@@ -618,8 +627,8 @@ impl Database {
     }
 
     /// Empties this worker's part of the database immediately. Returns the number of removed
-    /// entries, and the old contents so that they can be freed later. A running snapshot keeps
-    /// those that it still needs instead.
+    /// entries, and the old contents so that they can be freed later. A running snapshot keeps the
+    /// entries that it has yet to serialize.
     pub fn clear(&mut self) -> (usize, DetachedTables) {
         self.clear_omitting(false)
     }
@@ -749,7 +758,8 @@ impl Database {
         if len == 0 {
             return 0;
         }
-        // Further draws must not depend on the leading bits, which chose the index.
+        // The leading bits of `random` have chosen the index. Further draws from the same bits
+        // would bias the sample, so the bits are mixed first.
         let mut state = random.wrapping_mul(GOLDEN_RATIO) | 1;
         // The stripe may have shrunk between the choice of the index and the lock.
         let index = start(len).min(len - 1);
@@ -853,6 +863,7 @@ impl Database {
         }
     }
 
+    /// Asserts that the counters, tables and expiry indexes of the owned stripes agree.
     #[cfg(any(test, feature = "testing"))]
     pub fn check_invariants(&self) {
         for stripe in self.stripes.own_used() {

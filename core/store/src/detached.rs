@@ -76,8 +76,9 @@ impl DetachedTables {
     }
 }
 
-/// Flushed hash tables with entries that a snapshot has yet to serialize. Both the snapshot and
-/// [`DetachedTables`] take them apart, so the other entries are freed even if the snapshot stalls.
+/// Flushed hash tables with entries that a snapshot has yet to serialize. If only the snapshot
+/// emptied them, a stalled one would keep all their entries in memory. So [`DetachedTables`]
+/// empties them too, and frees the entries that the snapshot does not need.
 pub(super) struct CapturedTables(Arc<Mutex<Remains>>);
 
 struct Remains {
@@ -103,8 +104,8 @@ impl CapturedTables {
 }
 
 impl Remains {
-    /// Frees a segment with the entries that the snapshot does not need. Returns its number of
-    /// entries, or `None` if no segment is left.
+    /// Removes one segment. Keeps the entries that the snapshot needs, and frees the others.
+    /// Returns the number of both, or `None` if no segment is left.
     fn sift_segment(&mut self) -> Option<usize> {
         loop {
             if let Some(mut segment) = self.tables.last_mut()?.pop_segment() {

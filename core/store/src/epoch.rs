@@ -163,7 +163,8 @@ impl Scan {
         Scan { number, guards: active.collect() }
     }
 
-    /// Returns whether all its guards have been dropped, and then tells the other threads.
+    /// Returns whether all guards that the scan saw have been dropped. If so, records it as
+    /// finished, which lets other threads free their batches too.
     fn try_finish(&self) -> bool {
         let have_ended = self.guards.iter().all(|(counter, epoch)| counter.has_ended(*epoch));
         if have_ended {
@@ -270,7 +271,8 @@ fn defer(block: Block) {
     ringfort_heap::adjust_count(-(block.bytes() as isize));
     let mut block = Some(block);
     let _ = RETIRED.try_with(|retired| block.take().map(|block| retired.borrow_mut().push(block)));
-    // The thread is exiting, and its list is gone.
+    // The thread is exiting and its list is gone, so wait for the readers here before the block is
+    // dropped.
     if block.is_some() {
         Scan::begin().wait();
     }

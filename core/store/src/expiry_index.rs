@@ -19,10 +19,11 @@ pub(super) const OVERHEAD_BYTES: usize = 96;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Deadline {
     pub(super) at: i64,
-    /// Whether the value is in the tier, and expiry needs it.
+    /// Whether the value is in the tier, and must be loaded before its fields can expire.
     pub(super) is_cold: bool,
 }
 
+/// Keys with their next expiry times, ordered both by key and by time.
 #[derive(Clone, Debug, Default)]
 pub struct ExpiryIndex {
     by_key: BTreeMap<Arc<[u8]>, i64>,
@@ -88,7 +89,8 @@ impl ExpiryIndex {
         self.len_max = self.len_max.max(self.len());
     }
 
-    /// Builds the index again if many keys have left. The nodes of a B-tree cannot be moved singly.
+    /// Removals leave the nodes of a B-tree scattered, and they cannot be moved one by one. So this
+    /// rebuilds the index once a quarter of its keys have left.
     pub(super) fn defragment(&mut self) {
         if self.len() < self.len_max / 4 * 3 {
             let scattered = std::mem::take(self);

@@ -72,8 +72,8 @@ impl ExpiryStep {
 }
 
 /// Returns the number of keys that a scan of a stripe aims to put in the active expiry queue. A
-/// scan also reads the buckets of keys without a TTL, so it queues a larger share if those are the
-/// majority.
+/// scan also reads the buckets of keys without a TTL, so it queues a larger fraction if those are
+/// the majority.
 fn target_len(counters: &StripeCounters) -> usize {
     (counters.expiring.get() / 8).max(counters.len.get() / 64).max(16)
 }
@@ -136,8 +136,8 @@ pub(super) fn expire(
     } else {
         let queue = queue.get_or_insert_with(|| ExpiryQueue::new(stripe, counters, step));
         queue.continue_scan(stripe, hasher, counters, step);
-        // If the horizon passed during the scan, continue in the next pass, so other stripes get a
-        // turn.
+        // If the horizon passed during the scan, continue in the next pass, so that this stripe
+        // does not starve the others.
         is_done = queue.scan.is_none() && queue.next_time() >= step.now.min(queue.horizon);
         if queue.scan.is_none() {
             counters.set_next_expiry(queue.next_time());

@@ -23,6 +23,7 @@ pub struct ExtensionType {
     pub load: fn(version: u16, fields: &mut Fields) -> Loaded,
 }
 
+/// The result of [`ExtensionType::load`].
 pub type Loaded = Result<Box<dyn ExtensionValue>, LoadError>;
 
 /// Why a value's fields are unusable, as a message.
@@ -31,6 +32,7 @@ pub type LoadError = &'static str;
 pub const UNKNOWN_VERSION: LoadError = "a module value has an unsupported encoding version";
 pub const INVALID_FIELDS: LoadError = "a module value has invalid fields";
 
+/// A value of an extension type, such as a JSON document or a Bloom filter.
 pub trait ExtensionValue: Any + BoxedValue + Debug + DropSome + Send {
     fn extension_type(&self) -> &'static ExtensionType;
 
@@ -38,8 +40,8 @@ pub trait ExtensionValue: Any + BoxedValue + Debug + DropSome + Send {
     /// shared counts in full.
     fn memory_bytes(&self) -> usize;
 
-    /// Returns what [`Self::memory_bytes`] would be if no part were left out for being zero. That
-    /// much is saved.
+    /// Like [`Self::memory_bytes`], but also counts the parts that a sparse value leaves out
+    /// because they are zero. Serializing the value writes those too.
     fn expanded_bytes(&self) -> usize {
         self.memory_bytes()
     }
@@ -78,6 +80,7 @@ pub enum Field {
     Bytes(Vec<u8>),
 }
 
+/// One field that [`ExtensionValue::save`] returns.
 pub enum Saved {
     Field(Field),
     /// A string field that is written a part at a time, while the value itself may change.
@@ -100,10 +103,12 @@ impl Fields {
         Fields(fields.into_iter())
     }
 
+    /// Whether all fields have been taken.
     pub fn is_empty(&self) -> bool {
         self.0.len() == 0
     }
 
+    /// Takes the next field. Fails if there is none, or it is not an integer.
     pub fn integer(&mut self) -> Result<u64, LoadError> {
         if let Some(Field::Integer(number)) = self.0.next() {
             Ok(number)
@@ -112,6 +117,7 @@ impl Fields {
         }
     }
 
+    /// Takes the next field. Fails if there is none, or it is not a double.
     pub fn double(&mut self) -> Result<f64, LoadError> {
         if let Some(Field::Double(number)) = self.0.next() {
             Ok(number)
@@ -120,6 +126,7 @@ impl Fields {
         }
     }
 
+    /// Takes the next field. Fails if there is none, or it is not a string.
     pub fn bytes(&mut self) -> Result<Vec<u8>, LoadError> {
         if let Some(Field::Bytes(bytes)) = self.0.next() { Ok(bytes) } else { Err(INVALID_FIELDS) }
     }
@@ -136,6 +143,7 @@ pub(crate) fn registered() -> &'static [&'static ExtensionType] {
     TYPES.get().map_or(&[], Vec::as_slice)
 }
 
+/// Returns the [registered](register) type with exactly this name.
 pub fn type_named(name: &str) -> Option<&'static ExtensionType> {
     registered().iter().copied().find(|known| known.name == name)
 }

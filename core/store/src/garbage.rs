@@ -71,7 +71,8 @@ pub fn free_some(budget: usize) -> bool {
 fn free(garbage: &mut Vec<Box<dyn DropSome>>, budget: usize) -> bool {
     const ALLOCATION_BYTES_MIN: usize = 16;
     let excess_bytes = || (ringfort_heap::thread_bytes() - CEILING_BYTES.get()).max(0) as usize;
-    // A value that shares its parts frees nothing, so the extra work has a limit.
+    // Dropping a value whose parts are shared frees no memory, so the excess might never fall. The
+    // extra work therefore has a limit.
     let budget_max = budget.saturating_add(excess_bytes() / ALLOCATION_BYTES_MIN);
     for spent in (0..budget_max).step_by(AT_ONCE) {
         let Some(value) = garbage.last_mut() else { break };

@@ -1,7 +1,8 @@
 //! Lets a scan in several steps list the keys that a stripe had when it began, as KEYS must.
 //!
-//! A scan visits every key that exists throughout. A **journal** covers the others: when a key is
-//! first added or removed, it records whether the key existed before.
+//! A scan visits every key that exists throughout, but may miss a key that is removed meanwhile, or
+//! find one that is added. A **journal** covers those: when a key is first added or removed, it
+//! records whether the key existed before.
 
 use std::collections::HashMap;
 
@@ -19,7 +20,8 @@ pub struct KeyJournal {
 }
 
 impl KeyJournal {
-    /// Whether the journal knows better than a scan if `key` existed.
+    /// Whether `key` has been added or removed. If so, the caller must ignore what the scan has
+    /// found for it, and use [`Self::existing`].
     pub fn covers(&self, key: &[u8]) -> bool {
         !self.existed.is_empty() && self.existed.contains_key(key)
     }
@@ -35,7 +37,7 @@ impl KeyJournal {
 pub(super) struct Journals(Vec<KeyJournal>);
 
 impl Journals {
-    /// Records that `entry` has been removed or, unless it `was_stored`, added.
+    /// Records that `entry` has been removed (if `was_stored`) or added.
     #[cold]
     pub(super) fn record(&mut self, entry: EntryRef, was_stored: bool) {
         let _scope = Scope::general();

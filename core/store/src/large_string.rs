@@ -19,6 +19,8 @@ pub(super) const OVERHEAD_BYTES: usize = 40;
 /// Point reads leave a buffer with more capacity than this alone, so it can be freed at once.
 pub(super) const READABLE_CAPACITY_MAX: usize = 128 << 10;
 
+/// A growing buffer doubles until it has this size. After that, it grows by this much or by a
+/// sixteenth, whichever is more.
 const DOUBLED_BYTES_MAX: usize = 1 << 20;
 
 /// Drops an entry's reference to its string.
@@ -27,7 +29,8 @@ pub(super) fn retire(mut large: Arc<Large>) {
         return;
     }
     let Some(buffer) = Arc::get_mut(&mut large) else {
-        // This may become the last reference to a huge buffer, which still counts as used.
+        // This may become the last reference to a huge buffer, which still counts as used. So it is
+        // collected now, instead of waiting for a full batch.
         epoch::retire(large, 0);
         return epoch::collect();
     };

@@ -13,6 +13,10 @@
 //! inside a stripe therefore need no further locks and almost no atomics. The exception is a point
 //! read, which copies a few entries without the lock ([`point_read`]).
 //!
+//! Terms: a *unit* is a command, transaction or script that runs atomically. A *cold* value is one
+//! that has moved to the tier on disk ([`cold`]). A *capture* is the state of a running snapshot. A
+//! *position* is the 32-bit hash that orders a key within its hash table.
+//!
 //! Not in this crate: a clock (expiry times are compared with a `now` that is passed in), command
 //! semantics, and eviction policy. An expired entry stays visible here until it is removed.
 

@@ -117,6 +117,7 @@ impl NumberSet {
         self.0 == [0; NUMBERS_MAX / 64]
     }
 
+    /// Iterates over the numbers in ascending order.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = usize> + use<> {
         let mut words = self.0;
@@ -128,6 +129,7 @@ impl NumberSet {
         })
     }
 
+    /// Returns the numbers that are not in `other`.
     pub fn without(mut self, other: &NumberSet) -> NumberSet {
         for (word, less) in self.0.iter_mut().zip(other.0) {
             *word &= !less;

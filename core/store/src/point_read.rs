@@ -129,7 +129,9 @@ impl Database {
         let copies = self.copies.get_or_insert_default();
         assert!(copies.epoch_guard.is_none(), "the previous point read has not ended");
         copies.epoch_guard = Some(EpochGuard::begin());
-        // Each entry was valid from its first check until the last, so all were valid together.
+        // A write between two copies could make the command see half a transaction. So all versions
+        // are checked again after the last copy, which shows that the entries were all current at
+        // that instant.
         let is_copied = keys.try_for_each(|key| copies.add(stripes, &key, limits)).is_ok()
             && copies.keys.iter().all(|key| {
                 let lock = stripes.lock_set().lock_of(key.stripe);
@@ -150,7 +152,8 @@ impl Database {
             if access != copied.access {
                 // SAFETY: the epoch guard keeps the allocation, and only its atomic part is used.
                 let header = unsafe { EntryRef::from_raw(copied.original) }.shared_header();
-                // If the clock has changed meanwhile, the other access is just as recent.
+                // If another worker has changed the clock meanwhile, its access is just as recent,
+                // so the update is dropped.
                 let _ = header.fetch_update(Relaxed, Relaxed, |bits| {
                     (bits & ACCESS_MAX == copied.access).then_some(bits & !ACCESS_MAX | access)
                 });

@@ -14,6 +14,7 @@ use super::entry::{EntryRef, OwnedEntry};
 use super::prefetch::{LINE_BYTES, prefetch};
 use crate::random::{below, next_random};
 
+/// A bounded part of a hash table, which is resized as a whole. It owns its entries.
 pub(super) struct Segment {
     buckets: Buckets,
     len: u16,

@@ -46,7 +46,8 @@ struct StripeDirectory {
     tables: [AtomicU64; STRIPES],
     /// The [`TableAddress`] of each slot. It is 0 unless the slot's stripe has a table per slot.
     buckets: [OnceBox<[AtomicU64; STRIPE_SLOTS]>; STRIPES],
-    /// The memory of all this, which counts as part of the dataset.
+    /// The memory of the directory and of the parts allocated for it, which counts as part of the
+    /// dataset.
     bytes: AtomicUsize,
 }
 
@@ -128,6 +129,7 @@ pub struct OwnedStripes {
 }
 
 impl OwnedStripes {
+    /// The stripes of a node's only worker.
     pub const ALL: OwnedStripes = OwnedStripes { first: 0, step: 1 };
 
     /// Returns the stripes owned by worker number `worker` out of `workers`.
@@ -135,6 +137,7 @@ impl OwnedStripes {
         OwnedStripes { first: worker, step: workers }
     }
 
+    /// Whether the worker owns `stripe`.
     #[inline]
     pub fn has(self, stripe: usize) -> bool {
         self.step == 1 || stripe % self.step == self.first
@@ -246,6 +249,7 @@ impl StripeAccess {
         Some(unsafe { &mut *self.cell(stripe)?.data.get() })
     }
 
+    /// Like [`Self::get`], for modification. Keeps point reads out until the stripe is unlocked.
     #[inline]
     pub(super) fn get_mut(&mut self, stripe: usize) -> Option<(&mut StripeData, &StripeCounters)> {
         self.begin_change(stripe);
@@ -254,10 +258,12 @@ impl StripeAccess {
         Some((unsafe { &mut *cell.data.get() }, &cell.counters))
     }
 
+    /// Like [`Self::get_mut`], but allocates a stripe that never had a key.
     #[inline]
     pub(super) fn get_or_create(&mut self, stripe: usize) -> (&mut StripeData, &StripeCounters) {
         self.begin_change(stripe);
-        // A pointer, as the borrow checker would extend the first borrow over both arms.
+        // With a reference, the borrow checker would extend the first borrow over both arms, so
+        // this is a pointer.
         let cell: *const StripeCell = match self.directory.stripes[stripe].get() {
             Some(cell) => cell,
             None => self.create(stripe),
@@ -416,7 +422,8 @@ impl StripeAccess {
         }
     }
 
-    /// Like [`Self::bucket_address`], for a stripe that is closed to point reads, as a lent one is.
+    /// Like [`Self::bucket_address`], for a stripe that is closed to point reads, as a parked one
+    /// is. Finds nothing unless this worker holds the stripe.
     #[cold]
     fn locked_bucket_address(&self, key: &Key<'_>) -> (BucketAddress, u32) {
         let stripe = Some(key.slot.stripe()).filter(|stripe| self.lock_set.has(*stripe));

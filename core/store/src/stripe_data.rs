@@ -94,7 +94,8 @@ impl StripeData {
         result.expect("the entry is updated once")
     }
 
-    /// Not generic, or each write command would have its own copies of this and of `f`.
+    /// The body of [`Self::update`]. If it were generic, each write command would have its own
+    /// copies of it and of `f`, so it takes a trait object.
     fn update_with(
         &mut self,
         context: StripeContext<'_>,
@@ -111,7 +112,7 @@ impl StripeData {
         });
     }
 
-    /// Like [`Self::update`], but a running snapshot does not notice.
+    /// Like [`Self::update`], but does not pass the entry's old state to a running snapshot.
     #[inline(always)]
     pub(super) fn update_and_count(
         &mut self,
@@ -153,6 +154,7 @@ impl StripeData {
         }
     }
 
+    /// Inserts an entry whose key is not present yet, and returns its location.
     #[inline]
     pub(super) fn insert_new(
         &mut self,
@@ -266,7 +268,8 @@ impl StripeData {
         if is_per_slot && !self.stripe.is_per_slot() {
             self.rebuild(context, STRIPE_SLOTS);
         }
-        // The queue would miss the entries of tables that move as a whole.
+        // The expiry queue would miss the entries of tables that move as a whole, so it is
+        // discarded.
         counters.table_bytes.change(self.stripe.expiry_queue_bytes(), 0);
         self.stripe.expiry_queue = None;
         counters.expires_at(other_counters.next_expiry());

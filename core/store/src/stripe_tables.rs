@@ -119,8 +119,8 @@ impl StripeTables {
     }
 
     /// Calls `f` to modify the stripe's hash table with index `number`, and updates the key counts
-    /// and table bytes in `counters`. The caller must update the counters for entry bytes and expiry
-    /// times.
+    /// and table bytes in `counters`. The caller must update the counters for entry bytes and
+    /// expiry times.
     #[inline]
     pub(super) fn change<R>(
         &mut self,

@@ -63,6 +63,7 @@ impl TableLocation {
     }
 }
 
+/// The segments of a table that has been split, with the sums of their counters.
 struct SegmentDirectory {
     /// The directory of an extendible hash table: maps the leading `depth` bits of a key's hash
     /// position to the index of its segment in `parts`. Has `2^depth` elements.
@@ -727,7 +728,7 @@ impl SegmentDirectory {
         part.prefix = prefix >> 1;
         part.depth = depth - 1;
         self.point_to(number);
-        // The last part moves to the freed index.
+        // The last segment moves to the freed index, so the directory must point to it there.
         self.parts.swap_remove(other as usize);
         let moved = self.parts.len() as u32;
         let merged = if number == moved { other } else { number };

@@ -65,6 +65,7 @@ pub enum Packing {
 }
 
 impl Packing {
+    /// Returns the type of a collection in this format.
     pub fn value_type(self) -> Type {
         match self {
             Packing::List => Type::List,
@@ -252,6 +253,7 @@ impl StringValue<'_> {
         }
     }
 
+    /// Whether this is the empty string.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -42,7 +42,8 @@ const FORMS: [Form; 9] = [
 const TYPES: [Type; 7] =
     [Type::String, Type::List, Type::Set, Type::SortedSet, Type::Hash, Type::Stream, Type::Stream];
 
-/// The choice of an RDB version must know these streams without a read.
+/// The tag of a stream that needs RDB 14. A snapshot chooses its version without reading the tier,
+/// so such streams have a tag of their own.
 pub(crate) const EXTENDED_STREAM_TAG: u8 = 6;
 
 pub(super) fn tag_of(entry: EntryRef) -> u8 {
@@ -147,7 +148,8 @@ pub(crate) fn write_rdb(
     Ok(())
 }
 
-/// Whether `format` uses this RDB type of a record too.
+/// Whether `format` uses the same RDB type as the record, so that the record's bytes can be copied
+/// without decoding them.
 fn is_written_alike(record_type: u8, format: Format) -> bool {
     match record_type {
         type_byte::SET | type_byte::HASH | type_byte::ZSET_2 | type_byte::MODULE => true,
@@ -164,7 +166,8 @@ fn integer_of(content: &RecordContent) -> Result<i64, Damaged> {
     content.value.try_into().map(i64::from_le_bytes).map_err(|_| Damaged)
 }
 
-/// Decodes a collection that was not packed, and leaves it so, however small it is.
+/// Decodes a collection that was not packed. Packing it now would change the encoding that clients
+/// see, so it stays unpacked however small it is.
 fn decode_large(content: &RecordContent, context: &DecodeContext) -> Result<Collection, Damaged> {
     let limits = Limits {
         hash_max_listpack_entries: 0,

@@ -26,7 +26,8 @@ use crate::layout::{
 use crate::prefetch::{LINE_BYTES, prefetch};
 use crate::value::{Packing, StringValue, Type, Value};
 
-/// A copy of an entry shares a string of at least this many bytes.
+/// Copying a long string would stall the worker. So a copy of an entry shares a string of at least
+/// this many bytes with the original.
 pub(super) const SHARED_BYTES_MIN: usize = 256 << 10;
 
 /// A borrowed entry (a key with its value and metadata), valid as long as its hash table is not
@@ -49,7 +50,7 @@ impl<'a> EntryRef<'a> {
         EntryRef { start, owner: PhantomData }
     }
 
-    /// Returns the first four bytes of the header.
+    /// Returns the first four bytes of the header, which point reads on other workers may write.
     #[inline]
     pub(crate) fn shared_header(&self) -> &'a AtomicU32 {
         // SAFETY: every entry is aligned to 8 and at least 8 bytes long, all of them initialised by
@@ -57,6 +58,7 @@ impl<'a> EntryRef<'a> {
         unsafe { self.start.cast::<AtomicU32>().as_ref() }
     }
 
+    /// Returns the five bytes of the header, as [`EntryShape::header`] packs them.
     #[inline]
     pub(super) fn header(&self) -> u64 {
         // SAFETY: as in `shared_header`.
@@ -64,6 +66,7 @@ impl<'a> EntryRef<'a> {
         u64::from(self.shared_header().load(Relaxed)) | u64::from(last) << 32
     }
 
+    /// Decodes the header and the lengths that may follow it.
     #[inline]
     pub(crate) fn shape(&self) -> EntryShape {
         let header = self.header();
@@ -104,6 +107,8 @@ impl<'a> EntryRef<'a> {
         }
     }
 
+    /// Borrows the value, whatever its type.
+    ///
     /// # Panics
     /// If the value [is cold](Self::is_cold).
     #[inline]
@@ -142,22 +147,23 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Whether the value is in the tier. Only its type is known then.
+    /// Whether the value has moved to the tier on disk. Until it is loaded, only its type is known.
     #[inline]
     pub fn is_cold(&self) -> bool {
         StorageKind::from_bits(self.header() >> KIND_SHIFT) == StorageKind::Cold
     }
 
-    /// Returns what to read for a cold value.
+    /// Returns the part of the tier to read for a cold value, or `None` if the value is in memory.
     pub fn extent(&self) -> Option<Extent> {
         self.with_record(Record::extent)
     }
 
+    /// Returns the ID of a cold value's record, or `None` if the value is in memory.
     pub fn record_id(&self) -> Option<ExtentId> {
         self.with_record(Record::id)
     }
 
-    /// Calls `f` with the record of a cold value.
+    /// Calls `f` with the record of a cold value. Returns `None` if the value is in memory.
     #[inline]
     pub(crate) fn with_record<R>(&self, f: impl FnOnce(&Record) -> R) -> Option<R> {
         if !self.is_cold() {
@@ -246,6 +252,8 @@ impl<'a> EntryRef<'a> {
         if is_moved { len } else { len.saturating_sub(large.len()) }
     }
 
+    /// Returns a new reference to the value, if it is an out-of-line string of at least `bytes_min`
+    /// bytes.
     #[inline]
     pub(super) fn share_from(&self, bytes_min: usize) -> Option<Arc<Large>> {
         let shape = self.shape();
@@ -276,6 +284,7 @@ impl<'a> EntryRef<'a> {
         Some(unsafe { self.start.add(offset).cast::<i64>().read_unaligned() })
     }
 
+    /// Whether the key has a TTL.
     #[inline]
     pub fn expires(&self) -> bool {
         self.header() & EXPIRES_BIT != 0
@@ -340,6 +349,8 @@ impl<'a> EntryRef<'a> {
             || ringfort_heap::is_worth_moving(self.start.addr().get(), shape.layout())
     }
 
+    /// Returns the bytes of the value field. `shape` must be the entry's current shape, or the
+    /// slice could exceed the allocation.
     #[inline]
     pub(super) fn inline_value(&self, shape: EntryShape) -> &'a [u8] {
         // SAFETY: as for `key`.
@@ -351,6 +362,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
+    /// Returns the pointer to an out-of-line string. `shape` must be the entry's current shape.
     #[inline]
     pub(super) fn large(&self, shape: EntryShape) -> *const Large {
         debug_assert_eq!(shape.kind, StorageKind::Large);

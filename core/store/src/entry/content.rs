@@ -27,7 +27,8 @@ pub(super) enum Content<'a> {
     Large(Arc<Large>),
     Packed(Packing, &'a [u8]),
     Boxed(LargeValue),
-    /// With the earliest field expiry time of a hash that has one, which follows the record.
+    /// A value in the tier. Active expiry must find a hash with expired fields without reading the
+    /// disk, so the hash's earliest field expiry time is stored after the record.
     Cold(Record, Option<i64>),
 }
 
@@ -43,6 +44,7 @@ impl Content<'_> {
         }
     }
 
+    /// Returns the shape of an entry that has this content.
     #[inline]
     pub(super) fn shape(&self, key_bytes: usize, expires: bool, phase: bool) -> EntryShape {
         let (kind, value_bytes) = match self {
@@ -95,6 +97,7 @@ impl OwnedEntry {
         OwnedEntry::new(key, Content::string(key.len(), value), expire_at, access)
     }
 
+    /// Creates a string entry whose value is the decimal form of `number`, stored as an integer.
     #[inline]
     pub fn integer(key: &[u8], number: i64, expire_at: Option<i64>, access: u32) -> OwnedEntry {
         OwnedEntry::new(key, Content::Integer(number), expire_at, access)
@@ -189,7 +192,8 @@ impl EntryRef<'_> {
     /// entries count a shared part in [`Self::memory_bytes`].
     ///
     /// # Panics
-    /// If the value is cold and `key` is another one, because a record contains its key.
+    /// If the value is cold and `key` differs from the entry's key. A record in the tier contains
+    /// its key, so it cannot serve another.
     pub fn copy_as(&self, key: &[u8]) -> OwnedEntry {
         if let Some(record) = self.with_record(Record::clone) {
             assert!(self.has_key(key), "a cold value is renamed");

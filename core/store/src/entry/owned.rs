@@ -288,6 +288,7 @@ impl OwnedEntry {
         }
     }
 
+    /// Makes OBJECT ENCODING report `raw` for an inline string, as it does after APPEND.
     pub(crate) fn mark_raw(&mut self) {
         let shape = self.get().shape();
         if shape.kind == StorageKind::Inline {
@@ -305,6 +306,8 @@ impl OwnedEntry {
         }
     }
 
+    /// Replaces the value, expiry and access clock, keeping the key and the snapshot phase. May
+    /// reallocate the entry.
     #[inline]
     pub(super) fn set_content(
         &mut self,

@@ -23,6 +23,7 @@ impl EntryRef<'_> {
         }
     }
 
+    /// Returns the value's type, which is known even if the value is cold.
     #[inline]
     pub fn value_type(&self) -> Type {
         let kind = StorageKind::from_bits(self.header() >> KIND_SHIFT);
@@ -74,6 +75,7 @@ impl EntryRef<'_> {
         self.field_deadline().map(|deadline| deadline.at)
     }
 
+    /// Like [`Self::next_field_expiry`], but also tells whether the hash is cold.
     #[inline]
     pub(crate) fn field_deadline(&self) -> Option<Deadline> {
         match StorageKind::from_bits(self.header() >> KIND_SHIFT) {

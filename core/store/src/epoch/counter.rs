@@ -1,5 +1,5 @@
-//! The counters of epoch-based reclamation. A thread's is incremented when the thread takes or
-//! drops an epoch guard, so it is odd while a guard is held.
+//! The counters of epoch-based reclamation. A thread's counter is incremented when the thread takes
+//! or drops an epoch guard, so it is odd while a guard is held.
 //!
 //! This file is compiled twice: with std's atomics for production, and with loom's in `model`.
 
@@ -52,8 +52,12 @@ impl Scans {
         Scans { begun: AtomicU64::new(0), finished: AtomicU64::new(0) }
     }
 
-    /// Returns the first scan that sees every guard which may reach what this thread has unlinked.
-    /// That scan's fence follows this one, because the load has missed its increment.
+    /// Returns the number of the first scan that may free the memory which this thread has
+    /// unlinked.
+    ///
+    /// A scan that has already begun may have missed a guard that can reach that memory. The next
+    /// one sees every such guard: the load here has missed its increment, so its fence follows this
+    /// one.
     pub fn next(&self) -> u64 {
         fence(SeqCst);
         self.begun.load(Relaxed) + 1

@@ -10,8 +10,9 @@
 //! it. If the stripe has no key lock left by then, it is unlocked too.
 //!
 //! Two workers would deadlock if each held a latch and waited for the other's. So a worker waits
-//! for a latch only while it holds none. Nothing here is touched until a stripe turns out to be
-//! parked.
+//! for a latch only while it holds none.
+//!
+//! Ordinary locking touches nothing here until a stripe turns out to be parked.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 

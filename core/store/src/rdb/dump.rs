@@ -17,6 +17,7 @@ pub const VERSION: u16 = 10;
 /// The Redis RDB versions that Ringfort reads, in DUMP payloads and files. 17 is Redis 8.12. Valkey
 /// uses its own range.
 pub const REDIS_VERSIONS: std::ops::RangeInclusive<u16> = 1..=17;
+/// The Valkey RDB versions that Ringfort reads.
 pub const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
 
 /// The first RDB version in which a DUMP payload may omit its checksum.

@@ -21,8 +21,10 @@ pub(super) struct ExtensionSlices {
     id: Option<u64>,
     fields: VecDeque<Saved>,
     compress: bool,
-    /// For a first field in parts: the next part, and the length so far while that is being measured.
+    /// If the first of `fields` is a string in parts, the index of its next part.
     next_part: usize,
+    /// An RDB string begins with its length, so a first pass over the parts only measures them.
+    /// This is the length so far, or `None` during the second pass, which writes them.
     measured: Option<usize>,
 }
 

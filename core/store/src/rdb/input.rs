@@ -91,6 +91,7 @@ impl<'a> Input<'a> {
         &self.bytes[self.at..]
     }
 
+    /// Consumes and returns the next byte.
     #[inline]
     pub fn byte(&mut self) -> Result<u8, DecodeError> {
         let byte = *self.bytes.get(self.at).ok_or_else(|| self.cut_short(1))?;
@@ -112,6 +113,7 @@ impl<'a> Input<'a> {
         DecodeError::CutShort { needs: self.position().saturating_add(count) }
     }
 
+    /// Consumes and returns the next `N` bytes.
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         self.take(N).map(|bytes| bytes.try_into().expect("`take` returned N bytes"))

@@ -153,14 +153,16 @@ mod tests {
             }
             let end = bytes.len();
             bytes.extend_from_slice(b"the next key");
-            let expected = string::parse_bytes(&mut Input::new(&bytes)).map(|text| text.into_owned());
+            let expected =
+                string::parse_bytes(&mut Input::new(&bytes)).map(|text| text.into_owned());
             for discards in [false, true] {
                 let mut input = Input::new(&bytes);
                 let mut string = LongString::begin(&mut input).expect("it is long");
                 if discards {
                     string.discard_elements();
                 }
-                let (found, position) = in_pieces(&input, piece_bytes, |input| string.resume(0, input));
+                let (found, position) =
+                    in_pieces(&input, piece_bytes, |input| string.resume(0, input));
                 prop_assert_eq!(found.as_ref().err(), expected.as_ref().err());
                 if let Ok(found) = found {
                     prop_assert_eq!(position, end);

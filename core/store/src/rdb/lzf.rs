@@ -14,7 +14,8 @@ const INPUT_BYTES_MIN: usize = 20;
 const SAVING_BYTES_MIN: usize = 4;
 
 const LITERALS_MAX: usize = 32;
-/// The format allows three, but such a match saves at most a byte, and takes as long as any other.
+/// The shortest match to encode. The format allows three bytes, but such a match saves at most a
+/// byte, and takes as long as any other.
 const MATCH_BYTES_MIN: usize = 4;
 /// The search skips one more byte at a time after this many without a match.
 const MISSES_PER_STRIDE: usize = 64;

@@ -18,7 +18,7 @@ pub const INDEXES_AUX_FIELD: &str = "ringfort-search";
 /// The module types under which Redis and Valkey save their indexes and spelling dictionaries.
 pub const INDEX_MODULES: [&str; 3] = ["ft_index0", "scdtype00", VALKEY_INDEX_MODULE];
 
-/// Its data holds whole indexes, in a format that Ringfort does not read.
+/// Valkey's search module. Its data holds whole indexes, in a format that Ringfort does not read.
 pub const VALKEY_INDEX_MODULE: &str = "Vk-Search";
 
 /// The opcodes that give the type of each item in a Redis module's data in an RDB, or mark its end.
@@ -31,6 +31,7 @@ pub(super) mod item_opcode {
     pub const STRING: u64 = 5;
 }
 
+/// What [`skip_part`] has skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModulePart {
     Data,
@@ -100,6 +101,7 @@ pub(super) fn type_version(id: u64) -> u16 {
     (id % (1 << VERSION_BITS)) as u16
 }
 
+/// Returns the nine-character name that a module type's ID encodes.
 pub fn type_name(id: u64) -> String {
     let character =
         |index: u32| char::from(CHARACTERS[(id >> (VERSION_BITS + 6 * index) & 63) as usize]);

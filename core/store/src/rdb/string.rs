@@ -122,7 +122,8 @@ pub fn parse<'a>(input: &mut Input<'a>) -> Result<StoredValue<'a>, DecodeError> 
         Header::Plain { length } => Ok(StoredValue::String(Cow::Borrowed(input.take(length)?))),
         Header::Compressed { stored_bytes, length } => {
             let compressed = input.take(stored_bytes)?;
-            // A length that no data could have is corrupt, and fails below.
+            // A length that the compressed data cannot reach must be reported as corrupt, not as
+            // too long. So it skips this check, and fails below.
             let growth = length.saturating_sub(stored_bytes);
             if growth <= stored_bytes * EXPANSION_MAX && !input.may_expand(growth) {
                 return Err(too_long(at));

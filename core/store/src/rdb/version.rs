@@ -18,6 +18,7 @@ pub struct NewerData {
 }
 
 impl NewerData {
+    /// Returns the kinds of newer data that `value` contains.
     pub fn of(value: &Value) -> NewerData {
         NewerData {
             field_ttls: matches!(value, Value::Hash(hash) if hash.next_expiry().is_some()),
@@ -49,7 +50,8 @@ impl NewerVersions {
     pub fn best_for(self, data: NewerData) -> Option<u16> {
         let choices = [
             (data.extended_streams, NewerVersions::REDIS_14, REDIS_14),
-            // Valkey's comes first, because earlier releases have always written it.
+            // Valkey's version comes before Redis's, because earlier releases of Ringfort have
+            // always written it.
             (data.field_ttls, NewerVersions::VALKEY_80, VALKEY_80),
             (data.field_ttls, NewerVersions::REDIS_12, REDIS_12),
         ];

@@ -43,6 +43,7 @@ impl<'a> Operand<'a> {
         }
     }
 
+    /// Returns the average memory per element, or 0 for a packed collection.
     pub fn element_bytes(self) -> usize {
         match self {
             Operand::Set(set) => set.element_bytes(),

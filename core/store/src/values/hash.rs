@@ -99,6 +99,7 @@ impl<'a> HashView<'a> {
         matches!(self.form, Form::Large(_))
     }
 
+    /// Returns the field `name`, or `None` if it is missing or this view hides it as expired.
     #[inline]
     pub fn get(&self, hasher: &Hasher, name: &[u8]) -> Option<FieldValue<'a>> {
         match self.form {

@@ -297,7 +297,7 @@ impl<'h> SetBuilder<'h> {
     }
 
     /// Starts with the members of `set` if they need the large encoding, by sharing its pages.
-    /// Returns whether it has. The builder must be empty.
+    /// Returns `false` and does nothing otherwise. The builder must be empty.
     pub fn start_from(&mut self, set: SetView) -> bool {
         match set {
             SetView::Large(large) if large.len() > packed_len_max(&self.limits) => {

@@ -139,6 +139,7 @@ impl<'a> SortedSetView<'a> {
         self.len() == 0
     }
 
+    /// Returns a member's score, or `None` if the sorted set does not contain it.
     #[inline]
     pub fn score(self, hasher: &Hasher, member: &[u8]) -> Option<f64> {
         match self {
