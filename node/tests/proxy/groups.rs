@@ -292,6 +292,14 @@ fn the_slot_map_survives_eviction() {
     proxy.signal(9);
     proxy.wait();
     evict("DEL {ringfort-proxy}:slots");
+    let mut proxy = proxy_for_tags(&nodes, 1);
+    check_filled(&mut proxy.connect(), 100);
+    wait_until_tags_moved(&proxy, 1);
+
+    // Without any copy, it is rebuilt from the keys.
+    proxy.signal(9);
+    proxy.wait();
+    evict("DEL {ringfort-proxy}:slots {ringfort-proxy}:state {ringfort-proxy}:leases");
     let proxy = proxy_for_tags(&nodes, 1);
     check_filled(&mut proxy.connect(), 100);
     wait_until_tags_moved(&proxy, 1);

@@ -205,9 +205,9 @@ impl Machine {
         }
     }
 
-    /// Initializes groups that store no slot table. If no group has one, writes the configured
-    /// slots to a single group, so that two proxies cannot write conflicting tables. Proxies that
-    /// read those records then copy them to the other groups.
+    /// Initializes groups that store no slot table. If no group has one, writes a new one to a
+    /// single group, so that two proxies cannot write conflicting tables. Proxies that read those
+    /// records then copy them to the other groups.
     pub(super) fn initialize_empty_groups(&mut self) {
         if !self.links.values().all(GroupLink::is_heard) {
             return;
@@ -218,20 +218,23 @@ impl Machine {
             bare.into_iter().for_each(|group| self.tell(group));
             return;
         }
+        let groups: Vec<Group> = self.links.keys().copied().collect();
         let Some((group, link)) = self.links.iter_mut().next() else { return };
         if !link.is_bare || link.is_being_told || self.home.is_empty() {
             return;
         }
+        if groups.len() > 1 && !self.census.advance(self.now_ms, &groups, &self.home, &mut self.out)
+        {
+            return;
+        }
         link.is_being_told = true;
-        // A first startup cannot be told apart from the loss of the map at every group.
-        let text = "No group stores a slot map, so the slots are assigned as configured. This is \
-                    normal at the first startup. Otherwise the map was flushed or evicted, and \
-                    keys in slots that had been moved are unreachable";
-        self.out.actions.push_back(Action::Warn(text.to_owned()));
+        let displaced = self.census.displaced(&self.home);
+        let warning = new_table_warning(displaced.len(), self.census.divided_slots());
+        self.out.actions.push_back(Action::Warn(warning));
         let epoch = Epoch::default().after(Epoch::default(), 0);
-        let place = |group: &Group| Location::At(*group);
-        let records = self.home.iter().map(|(slot, group)| {
-            (*slot, Expected::None, SlotRecord { epoch, place: place(group) })
+        let records = self.home.iter().map(|(slot, configured)| {
+            let owner = displaced.get(slot).unwrap_or(configured);
+            (*slot, Expected::None, SlotRecord { epoch, place: Location::At(*owner) })
         });
         let command = scripts::change(LEASE_MS, &records.collect::<Vec<_>>());
         self.out.ask(*group, command, CallPurpose::Tell(*group));
@@ -266,4 +269,20 @@ impl Machine {
             link.kill_due_ms = self.now_ms + RETRY_MS;
         }
     }
+}
+
+fn new_table_warning(displaced_slots: usize, divided_slots: usize) -> String {
+    let mut text = "No group stores a slot map, which is normal at the first startup. The slots \
+                    are assigned as configured"
+        .to_owned();
+    if displaced_slots > 0 {
+        text += &format!(", except for {displaced_slots} whose keys are at other groups");
+    }
+    if divided_slots > 0 {
+        text += &format!(
+            ". {divided_slots} slots have keys at several groups, and only those at the group that \
+             PROXY SLOTS shows are reachable"
+        );
+    }
+    text
 }

@@ -47,10 +47,11 @@
 //!   frozen and slots are closing, the lease expires too early.
 //! - A failover loses writes that had not been replicated. The slot table survives, because the
 //!   proxies write it again.
-//! - If every group loses the table while no proxy is running, the configured slots apply again,
-//!   with a warning.
+//! - If every group loses the table while no proxy is running, it is rebuilt from the keys
+//!   (`census`). Those do not tell whether a slot was moving, or in which direction.
 
 mod action;
+mod census;
 mod link;
 mod map;
 mod moves;
@@ -66,6 +67,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use action::{Action, Call};
 use action::{CallPurpose, GroupsOutput};
+use census::Census;
 use link::GroupLink;
 pub use map::{Route, RouteMap, UnroutableReason};
 use moves::Mover;
@@ -104,6 +106,7 @@ pub struct GroupsConfig {
 pub struct Machine {
     id: String,
     home: BTreeMap<Slot, Group>,
+    census: Census,
     now_ms: u64,
     /// The newest ownership record of each slot, merged from the slot tables of all backend groups.
     /// It never regresses, even if a group does.
@@ -246,6 +249,7 @@ impl Machine {
             CallPurpose::Kill { group, client } => {
                 self.handle_killed(group, client, reply.is_some())
             }
+            CallPurpose::Census(group) => self.census.handle_page(now_ms, group, reply),
             CallPurpose::MoveRequest(group) => self.handle_move_request_reply(group, reply),
             CallPurpose::Step(from) | CallPurpose::Carry { from, .. } => {
                 self.handle_step(from, call, reply);

@@ -5,12 +5,10 @@ use ringfort_resp::{RemoteError, Value};
 use super::{Batch, Mover, NAME_PREFIX};
 use crate::groups::action::{Action, Call, CallPurpose};
 use crate::groups::record::{Epoch, Group, Location, MoveStage, SlotRecord};
-use crate::groups::scripts::{self, Changed, Expected, PREFIX, Survey};
+use crate::groups::scripts::{self, Changed, Expected, Page, Survey};
 use crate::groups::slot::Slot;
 use crate::groups::{LEASE_MS, Machine, RETRY_MS, refusal};
 
-/// The COUNT argument of each SCAN that looks for the keys of moving slots.
-const SCAN_KEYS: usize = 1000;
 /// The maximum number of keys per MIGRATE, which blocks both nodes.
 const MOVE_KEYS_MAX: usize = 64;
 /// How often a slot move polls whether all proxies have drained the slots, while clients are
@@ -76,8 +74,8 @@ impl Machine {
             },
             MoveStep::Sweep(group) => (*group, words(&[b"CLIENT", b"LIST"])),
             MoveStep::Kill(group, client) => (*group, scripts::kill(*client)),
-            MoveStep::Clean { cursor } => (batch.to, scan(cursor)),
-            MoveStep::Empty { cursor } => (from, scan(cursor)),
+            MoveStep::Clean { cursor } => (batch.to, scripts::scan(cursor)),
+            MoveStep::Empty { cursor } => (from, scripts::scan(cursor)),
             MoveStep::Remove(group, keys) => (*group, scripts::remove(LEASE_MS, keys)),
             MoveStep::Carry(keys) => {
                 let (to, mut keys) = (batch.to, keys.clone());
@@ -267,18 +265,12 @@ fn words(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
-fn scan(cursor: &[u8]) -> Vec<Vec<u8>> {
-    words(&[b"SCAN", cursor, b"COUNT", SCAN_KEYS.to_string().as_bytes()])
-}
-
 /// Parses a SCAN reply into the next cursor and the client keys that belong to this batch of moving
 /// slots. Returns `None` if it is malformed.
 fn page(reply: &Value, batch: &Batch) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
-    let [cursor, keys] = reply.members() else { return None };
-    let keys = keys.members().iter().filter_map(Value::bytes);
-    let ours =
-        keys.filter(|key| !key.starts_with(PREFIX) && batch.slots.contains_key(&Slot::of(key)));
-    Some((cursor.bytes()?.to_vec(), ours.map(<[u8]>::to_vec).collect()))
+    let Page { cursor, keys } = Page::read(reply)?;
+    let ours = keys.into_iter().filter(|key| batch.slots.contains_key(&Slot::of(key)));
+    Some((cursor.to_vec(), ours.map(<[u8]>::to_vec).collect()))
 }
 
 /// Parses the CLIENT LIST output `list`, and returns the client IDs of connections from proxies

@@ -191,3 +191,24 @@ pub fn remove(lease_ms: u64, keys: &[(Vec<u8>, Epoch)]) -> Command {
 pub fn kill(client: i64) -> Command {
     [&b"CLIENT"[..], b"KILL", b"ID", client.to_string().as_bytes()].map(<[u8]>::to_vec).into()
 }
+
+/// Builds the SCAN command that continues at `cursor`.
+pub fn scan(cursor: &[u8]) -> Command {
+    const COUNT: &[u8] = b"1000";
+    [&b"SCAN"[..], cursor, b"COUNT", COUNT].map(<[u8]>::to_vec).into()
+}
+
+/// A reply to SCAN, without the proxies' own keys.
+pub struct Page<'a> {
+    pub cursor: &'a [u8],
+    pub keys: Vec<&'a [u8]>,
+}
+
+impl Page<'_> {
+    pub fn read(reply: &Value) -> Option<Page<'_>> {
+        let [cursor, keys] = reply.members() else { return None };
+        let keys = keys.members().iter().filter_map(Value::bytes);
+        let keys = keys.filter(|key| !key.starts_with(PREFIX)).collect();
+        Some(Page { cursor: cursor.bytes()?, keys })
+    }
+}

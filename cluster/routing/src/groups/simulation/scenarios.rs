@@ -242,6 +242,21 @@ fn a_map_that_is_lost_everywhere_is_reported() {
     assert!(world.warnings[0].starts_with("No group stores a slot map"), "{:?}", world.warnings);
 }
 
+/// Regression: if every group has evicted the slot map while no proxy ran, the next proxy finds the
+/// keys of the slots that had been moved.
+#[test]
+fn a_map_that_is_lost_everywhere_is_rebuilt_from_the_keys() {
+    let mut world = moved_to_group_1();
+    world.kill(0);
+    world.run_ms(10);
+    for key in (0..TAGS * KEYS_OF_TAG).map(key) {
+        world.nodes[1].data.keys.insert(key.clone(), 1);
+        world.truth.insert(key, 1);
+    }
+    world.evict(&[0, 1, 2], &["slots", "leases", "state"]);
+    world.check_map_after_start();
+}
+
 /// Regression: a slot move waits for a silent proxy even if the backend has evicted the key that
 /// recorded its lease.
 #[test]
