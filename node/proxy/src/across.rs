@@ -32,6 +32,10 @@ const AFTER_END_US: u64 = 100_000;
 /// Larger values are processed on a background thread, so that other clients do not wait.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
+/// How many values of unknown size a command requests at once. A client can have as many GETs in
+/// flight.
+const UNMEASURED_KEYS_MAX: usize = 32;
+
 /// The database and the encoded command that tell whether a key has data.
 type Probe = (u16, Vec<u8>);
 
@@ -50,6 +54,12 @@ struct Task {
     kind: UpstreamKind,
     origin: Origin,
     began_us: u64,
+}
+
+/// The keys of a command that exist, each with its dump.
+struct Fetched {
+    values: Vec<(Vec<u8>, Vec<u8>)>,
+    reservation: Reservation,
 }
 
 impl Proxy {
@@ -103,6 +113,16 @@ fn has_found(reply: &[u8], has_blocked: bool) -> bool {
     !(per_key::is_nothing(reply) || has_blocked && is_wrong_type)
 }
 
+fn check_fetch_limit(bytes: usize, bytes_max: usize) -> Result<(), Error> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    Err(Error::text(format!(
+        "ERR the proxy would have to fetch {bytes} bytes from several backends, but 'backend \
+         fetch-limit' is {bytes_max}. Raise it, or keep the keys together with a hash tag"
+    )))
+}
+
 async fn reply_of(answer: Answer<Vec<u8>>) -> Vec<u8> {
     answer.await.expect("a request has no deadline")
 }
@@ -135,9 +155,8 @@ impl Task {
         self.worker.borrow_mut().request(self.kind, key, command, None)
     }
 
-    /// Waits until the values of `keys` fit within `backend fetch-limit`. Their sizes are requested
-    /// first, because a shared connection must be read whatever arrives on it.
-    async fn reserve_memory(&self, keys: &BTreeSet<&[u8]>) -> Result<Reservation, Error> {
+    /// Returns the memory that the values of `keys` use, or `None` if a backend refuses to tell.
+    async fn measure(&self, keys: &[&[u8]]) -> Result<Option<usize>, Error> {
         let mut answers = Vec::new();
         for &key in keys {
             let words = [&b"MEMORY"[..], b"USAGE", key, b"SAMPLES", b"0"];
@@ -145,30 +164,51 @@ impl Task {
         }
         let mut bytes = 0usize;
         for answer in answers {
-            bytes = bytes.saturating_add(integer(&value_of(answer).await?) as usize);
+            match value_of(answer).await {
+                Ok(size) => bytes = bytes.saturating_add(integer(&size) as usize),
+                Err(error) if self.worker.borrow().has_timed_out(self.began_us) => {
+                    return Err(error);
+                }
+                Err(_) => return Ok(None),
+            }
         }
-        let shared = Arc::clone(&self.worker.borrow().shared);
-        let bytes_max = shared.backends.fetch_bytes_max;
-        if bytes > bytes_max {
-            return Err(Error::text(format!(
-                "ERR the proxy would have to fetch {bytes} bytes from several backends, but \
-                 'backend fetch-limit' is {bytes_max}. Raise it, or keep the keys together with a \
-                 hash tag"
-            )));
-        }
-        Ok(shared.fetched.reserve(bytes, bytes_max).await)
+        Ok(Some(bytes))
     }
 
-    async fn compute(&self) -> Result<Vec<u8>, Error> {
+    /// Fetches the dumps of the command's keys within `backend fetch-limit`. Their sizes are
+    /// requested first, because a shared connection must be read whatever arrives on it. Without
+    /// the sizes, a few values are fetched at a time, and count as they arrive.
+    async fn fetch(&self) -> Result<Fetched, Error> {
         let keys: BTreeSet<&[u8]> = self.command.get().keys().collect();
-        let _reservation = self.reserve_memory(&keys).await?;
-        let dump = |key| (key, self.read(key, encoded([&b"DUMP"[..], key])));
+        let keys = Vec::from_iter(keys);
+        let shared = Arc::clone(&self.worker.borrow().shared);
+        let bytes_max = shared.backends.fetch_bytes_max;
+        let measured_bytes = self.measure(&keys).await?;
+        let mut bytes = measured_bytes.unwrap_or(0);
+        check_fetch_limit(bytes, bytes_max)?;
+        let mut reservation = shared.fetched.reserve(bytes, bytes_max).await;
+        let batch_len = if measured_bytes.is_some() { usize::MAX } else { UNMEASURED_KEYS_MAX };
         let mut values = Vec::new();
-        for (key, answer) in keys.into_iter().map(dump).collect::<Vec<_>>() {
-            if let Value::Bulk(payload) = value_of(answer).await? {
+        for batch in keys.chunks(batch_len) {
+            let mut answers = Vec::new();
+            for &key in batch {
+                answers.push((key, self.read(key, encoded([&b"DUMP"[..], key]))));
+            }
+            for (key, answer) in answers {
+                let Value::Bulk(payload) = value_of(answer).await? else { continue };
+                if measured_bytes.is_none() {
+                    bytes += payload.len();
+                    check_fetch_limit(bytes, bytes_max)?;
+                    reservation.add(payload.len() as isize);
+                }
                 values.push((key.to_vec(), payload));
             }
         }
+        Ok(Fetched { values, reservation })
+    }
+
+    async fn compute(&self) -> Result<Vec<u8>, Error> {
+        let Fetched { values, reservation: _reservation } = self.fetch().await?;
         let is_small = values.iter().map(|it| it.1.len()).sum::<usize>() <= INLINE_BYTES_MAX
             && self.command.spec.name != "lcs";
         let (command, protocol) = (self.command.clone(), self.kind.protocol);

@@ -144,7 +144,12 @@ impl Proxy {
     }
 
     fn is_over(&self, waiting: &PendingCommand) -> bool {
-        self.server.now().mono_us >= waiting.began_us + self.shared.backends.timeout_ms * 1000
+        self.has_timed_out(waiting.began_us)
+    }
+
+    /// Whether `backend timeout` has passed since `began_us`.
+    pub(super) fn has_timed_out(&self, began_us: u64) -> bool {
+        self.server.now().mono_us >= began_us + self.shared.backends.timeout_ms * 1000
     }
 
     /// Queues a command for the proxy to resend to `to` after `wait_us` microseconds, and holds

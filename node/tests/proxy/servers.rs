@@ -124,6 +124,27 @@ fn a_computed_command_is_refused_before_it_exceeds_the_fetch_limit() {
     assert!(!nodes[0].connect().run("INFO commandstats").text().contains("cmdstat_dump"));
 }
 
+/// Regression: a computed command works without MEMORY USAGE, and its limit still applies.
+#[test]
+fn a_computed_command_needs_no_memory_usage() {
+    let nodes = redis_nodes(2);
+    for node in &nodes {
+        assert_eq!(node.connect().run("ACL SETUSER default -memory"), Reply::ok());
+        assert_eq!(node.connect().run("CONFIG SET rdbcompression no"), Reply::ok());
+    }
+    let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["fetch-limit 100kb"]);
+    let mut client = proxy.connect();
+    let [one, other] = keys_of_each(&mut client, &nodes);
+    client.call(&["DEL", &one, &other]);
+    let member = "x".repeat(60_000);
+    client.call(&["SADD", &one, &member]);
+    client.call(&["SADD", &other, "short"]);
+    assert_eq!(client.call(&["SUNION", &one, &other]).members().len(), 2);
+    client.call(&["SADD", &other, &member]);
+    let refusal = client.call(&["SUNION", &one, &other]);
+    assert!(refusal.error().contains("'backend fetch-limit' is 102400"), "{refusal}");
+}
+
 #[test]
 fn server_failure_affects_only_its_own_keys() {
     let mut nodes = redis_nodes(2);
