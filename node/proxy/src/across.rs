@@ -19,6 +19,7 @@ use ringfort_server::{ConnectionId, Role, Unblock};
 
 use super::own_upstreams::null_array;
 use super::queries::{checked, integer};
+use super::stream_start::last_id;
 use super::upstream::{Origin, PendingCommand, UpstreamKind};
 use super::{Handle, Proxy};
 
@@ -135,19 +136,15 @@ async fn value_of(answer: Answer<Vec<u8>>) -> Result<Value, Error> {
     }
 }
 
-/// Requests the ID of the last entry of the stream `key` at once. It is `None` if there is no entry.
-pub fn last_entry_id(
+/// Sends the read-only command `words` to the node that has `key`, and returns its reply.
+pub async fn read_value(
     worker: &Handle,
     kind: UpstreamKind,
     key: &[u8],
-) -> impl Future<Output = Result<Option<Vec<u8>>, Error>> + use<> {
-    let words = [&b"XREVRANGE"[..], key, b"+", b"-", b"COUNT", b"1"];
-    let answer = worker.borrow_mut().request(kind, key, encoded(words), None);
-    async move {
-        let entries = value_of(answer).await?;
-        let id = entries.members().first().and_then(|entry| entry.members().first()?.bytes());
-        Ok(id.map(<[u8]>::to_vec))
-    }
+    words: &[&[u8]],
+) -> Result<Value, Error> {
+    let answer = worker.borrow_mut().request(kind, key, encoded(words.iter().copied()), None);
+    value_of(answer).await
 }
 
 impl Task {
@@ -305,14 +302,13 @@ impl Task {
         Ok(None)
     }
 
-    /// Returns each stream with the command that reads it. `$` becomes the ID of its last entry.
+    /// Returns each stream with the command that reads it. `$` becomes its last ID.
     async fn stream_reads(&self) -> Result<Vec<(&[u8], Vec<u8>)>, Error> {
         let (command, mut reads) = (self.command.get(), Vec::new());
         for (key, id) in per_key::streams(&command) {
             let mut id = id.to_vec();
             if id == b"$" {
-                let last = last_entry_id(&self.worker, self.kind, key).await?;
-                id = last.unwrap_or_else(|| b"0".to_vec());
+                id = last_id(&self.worker, self.kind, key).await?;
             }
             reads.push((key, per_key::read(&command, key, &id)));
         }

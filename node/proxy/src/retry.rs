@@ -108,7 +108,9 @@ impl Proxy {
         let moved = redirection(error, RemoteError::Moved, &asked);
         let ask = redirection(error, RemoteError::Ask, &asked);
         let reason = String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
-        let is_script = is_script(upstream.answered_command(waiting));
+        // A task sends only the proxy's own scripts, which forge no errors.
+        let is_script = !matches!(waiting.origin, Origin::Task { .. })
+            && is_script(upstream.answered_command(waiting));
         let (to, wait_us) = match (moved, ask) {
             // Otherwise a script could make the proxy send its password to any address.
             (Some((_, address)), _) | (_, Some((_, address)))

@@ -2,18 +2,30 @@
 //!
 //! A node resolves `$` when the command arrives. After a failover or a migration, the proxy
 //! resends the command, and the new node would skip the entries that were added meanwhile. So the
-//! proxy looks up each stream's last entry first, and forwards explicit IDs. If that lookup fails,
+//! proxy looks up each stream's last ID first, and forwards explicit IDs. If that lookup fails,
 //! the node gets `$`, and reports any error itself.
 
 use ringfort_commands::table::{Command, OwnedCommand, WaitsFor};
+use ringfort_resp::Value;
+use ringfort_resp::error::Error;
 use ringfort_server::outgoing::encoded;
+use ringfort_server::tasks::join_all;
 
-use super::across::last_entry_id;
+use super::across::read_value;
 use super::answer::each_command;
 use super::retry::RetryTarget;
 use super::routing::RoutingTable;
 use super::upstream::{PendingCommand, UpstreamKind};
 use super::{Handle, Proxy};
+
+/// Every command that tells a stream's last ID also returns entries, which may be large. This script
+/// leaves them at the node.
+const LAST_ID_SCRIPT: &[u8] = b"\
+if redis.call('TYPE', KEYS[1]).ok ~= 'stream' then return '0' end
+local info = redis.call('XINFO', 'STREAM', KEYS[1])
+for at = 1, #info, 2 do
+  if info[at] == 'last-generated-id' then return info[at + 1] end
+end";
 
 /// Returns the positions of the key and the ID of each stream that is read from its end.
 fn relative_starts(command: &Command) -> Vec<(usize, usize)> {
@@ -56,14 +68,41 @@ pub async fn forward(
 async fn with_explicit_ids(worker: &Handle, kind: UpstreamKind, command: &OwnedCommand) -> Vec<u8> {
     let command = command.get();
     let mut words: Vec<Vec<u8>> = command.args.iter().map(<[u8]>::to_vec).collect();
-    let mut lookups = Vec::new();
-    for (key_at, id_at) in relative_starts(&command) {
-        lookups.push((id_at, last_entry_id(worker, kind, &words[key_at])));
-    }
-    for (id_at, lookup) in lookups {
-        if let Ok(last) = lookup.await {
-            words[id_at] = last.unwrap_or_else(|| b"0".to_vec());
+    let starts = relative_starts(&command);
+    let lookups = starts.iter().map(|(key_at, _)| last_id(worker, kind, command.args.at(*key_at)));
+    for ((_, id_at), id) in starts.iter().zip(join_all(lookups).await) {
+        if let Ok(id) = id {
+            words[*id_at] = id;
         }
     }
     encoded(words.iter().map(Vec::as_slice))
+}
+
+/// Returns the ID for which `$` stands in the stream `key`. A node may lack a command or refuse it
+/// to the proxy's user, so up to three are tried within `backend timeout`.
+pub async fn last_id(worker: &Handle, kind: UpstreamKind, key: &[u8]) -> Result<Vec<u8>, Error> {
+    let began_us = worker.borrow().server.now().mono_us;
+    // CLIENT PAUSE WRITE would hold up EVAL, and with it all reads on the shared connection.
+    let script: &[&[u8]] = &[b"EVAL_RO", LAST_ID_SCRIPT, b"1", key];
+    let info: &[&[u8]] = &[b"XINFO", b"STREAM", key];
+    for words in [script, info] {
+        match read_value(worker, kind, key, words).await {
+            Ok(reply) => {
+                if let Some(id) = reply.bytes().or_else(|| last_generated_id(&reply)) {
+                    return Ok(id.to_vec());
+                }
+            }
+            Err(error) if worker.borrow().has_timed_out(began_us) => return Err(error),
+            Err(_) => {}
+        }
+    }
+    let range: &[&[u8]] = &[b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"];
+    let entries = read_value(worker, kind, key, range).await?;
+    let id = entries.members().first().and_then(|entry| entry.members().first()?.bytes());
+    Ok(id.unwrap_or(b"0").to_vec())
+}
+
+fn last_generated_id(info: &Value) -> Option<&[u8]> {
+    let mut fields = info.members().chunks_exact(2);
+    fields.find(|field| field[0].bytes() == Some(b"last-generated-id"))?[1].bytes()
 }

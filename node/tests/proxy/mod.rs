@@ -6,3 +6,4 @@ mod groups;
 mod one_server;
 mod replies;
 mod servers;
+mod streams;
