@@ -107,8 +107,13 @@ impl Proxy {
         let (session, spec) = (connection.session(), command.spec);
         let Some(id) = session.caller.tracker else { return };
         let reads = Self::only_reads(spec) || matches!(spec.handler, Handler::Script(_));
+        // A client files the reply under the command's own key, so an invalidation of a key that a
+        // pattern has named would not remove it.
+        let is_untrackable = reads && command.has_pattern_keys();
         for key in command.keys().map(|name| self.shared.hasher.key(name)) {
-            if reads && session.caller.caches {
+            if is_untrackable {
+                self.tracking.forbid_caching(&key, id);
+            } else if reads && session.caller.caches {
                 self.tracking.remember(&key, id);
             } else if spec.flags.contains(Flags::WRITE) {
                 self.tracking.invalidate(session.database, &key, Some(id));

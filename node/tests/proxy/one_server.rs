@@ -439,6 +439,23 @@ fn tracking_covers_writes_that_bypass_the_proxy_and_failures_of_backends() {
     assert!(client.read().members()[1].is_nothing(), "the cache is not flushed");
 }
 
+/// Regression: the reply to SORT_RO with a pattern is invalidated at once, because the keys that it
+/// has read are unknown.
+#[test]
+fn a_sort_with_patterns_is_not_cached() {
+    let node = OURS.node();
+    let proxy = proxy_for_groups(&[&node], &["timeout 60000"]);
+    assert_eq!(proxy.connect().run("RPUSH list 1"), Reply::Integer(1));
+    let mut client = tracking(proxy.connect_resp3(), "");
+    // The proxy flushes the cache instead if the node is slow.
+    let names = eventually("no flush interferes", || {
+        client.send_command(&["SORT_RO", "list", "GET", "name:*"]);
+        read_reply(&mut client);
+        Some(told(&mut client)).filter(|names| !names.contains('*'))
+    });
+    assert_eq!(names, "list");
+}
+
 fn run(program: &str, script: &str, ports: &[&Node], environment: &[(&str, &str)]) {
     let mut command = Command::new(program);
     command
