@@ -321,6 +321,9 @@ impl Proxy {
             }
             self.server.feed_monitors(connection, command);
             let origin = self.owe(connection).origin;
+            if !is_read {
+                connection.pending_replies_mut().let_pushes_pass();
+            }
             self.run_across((*command).into(), kind, origin);
             self.count_command(command, connection.id(), false);
             return Flow::Taken(Wait::Remote);

@@ -197,6 +197,9 @@ impl Proxy {
             is_write: writes(command),
             ..self.owe(connection)
         };
+        if waiting.is_write {
+            connection.pending_replies_mut().let_pushes_pass();
+        }
         let (call, ended) = self.server.calls_mut().expect();
         if self.needs_stream_start(command) {
             let worker = self.server.handle();

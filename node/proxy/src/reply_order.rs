@@ -44,6 +44,8 @@ pub struct ReplyOrder {
     outstanding: u32,
     last_reply_bytes: usize,
     delay: Option<OutputDelay>,
+    /// The sequence number of a reply that pushes need not wait for.
+    passable: Option<u64>,
     pub writes: Writes,
 }
 
@@ -67,6 +69,12 @@ impl ReplyOrder {
         self.queue.push_back(QueuedReply::Waiting { silent });
         self.outstanding += 1;
         self.first + self.queue.len() as u64 - 1
+    }
+
+    /// Lets pushes overtake the only outstanding reply, for which the client's later commands must
+    /// wait. Otherwise a blocked pop would hold back invalidations, and the cache would be stale.
+    pub fn let_pushes_pass(&mut self) {
+        self.passable = Some(self.first);
     }
 
     /// Returns whether the reply with number `sequence` is still outstanding.
@@ -130,6 +138,9 @@ impl PendingReplies for ReplyOrder {
     #[inline]
     fn buffer(&mut self) -> Option<&mut Vec<u8>> {
         if let QueuedReply::Waiting { .. } = self.queue.back()? {
+            if self.passable == Some(self.first) {
+                return None;
+            }
             self.queue.push_back(QueuedReply::Ready(spare_reply()));
         }
         match self.queue.back_mut() {

@@ -11,7 +11,7 @@ use crate::common::proxy::{
     Groups, proxy_for_cluster, proxy_for_groups, proxy_for_servers, wait_until_backend_down,
 };
 use crate::common::replication::{Server, config_set, follow, wait_for_link, wait_until_caught_up};
-use crate::common::tracking::{read_reply, told, tracking};
+use crate::common::tracking::{next_invalidation, read_reply, told, tracking};
 use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
 const KEYS: usize = 600;
@@ -454,6 +454,24 @@ fn a_sort_with_patterns_is_not_cached() {
         Some(told(&mut client)).filter(|names| !names.contains('*'))
     });
     assert_eq!(names, "list");
+}
+
+/// Regression: a client gets invalidations while it is blocked in a pop.
+#[test]
+fn a_blocked_pop_holds_back_no_invalidation() {
+    let node = OURS.node();
+    let proxy = proxy_for_servers(&[&node], &["timeout 60000"]);
+    let mut client = tracking(proxy.connect_resp3(), "");
+    client.send_command(&["GET", "cached"]);
+    read_reply(&mut client);
+    client.send_command(&["BLPOP", "jobs", "0"]);
+    eventually("it blocks", || (node.info("blocked_clients") == "1").then_some(()));
+    let mut writer = node.connect();
+    assert_eq!(writer.run("SET cached 1"), Reply::ok());
+    let names = next_invalidation(&mut client);
+    assert!(names == "cached" || names == "*", "{names}");
+    assert_eq!(writer.run("RPUSH jobs job"), Reply::Integer(1));
+    assert_eq!(read_reply(&mut client).1.texts(), ["jobs", "job"]);
 }
 
 fn run(program: &str, script: &str, ports: &[&Node], environment: &[(&str, &str)]) {
