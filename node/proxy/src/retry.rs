@@ -22,6 +22,9 @@ pub const PAUSE_US: u64 = 10_000;
 /// The end of the error for a write that a node has received but not answered.
 pub const UNKNOWN_OUTCOME: &str = "the command may or may not have run";
 
+const PATTERNS_WHILE_MOVING: &str = "ERR SORT cannot use patterns while its slot is moving. Try \
+                                     again when PROXY SLOTS shows that the move has ended";
+
 pub struct PendingRetry {
     pub due_us: u64,
     pub kind: UpstreamKind,
@@ -291,6 +294,13 @@ impl Proxy {
             match turn {
                 RouteDecision::Apart => self.retry_apart(again),
                 RouteDecision::Send(node) => self.send_to(node, again),
+                // The keys that a pattern names are unknown, and may be at either group.
+                RouteDecision::Move(..) | RouteDecision::SourceOnly(..)
+                    if has_pattern_keys(&again.command) =>
+                {
+                    let reason = PATTERNS_WHILE_MOVING.to_owned();
+                    self.retry_later(PendingRetry { reason, ..again });
+                }
                 RouteDecision::Move(from, to) if again.to == RetryTarget::Source => {
                     self.read_at_source(again, from, to);
                 }
@@ -410,6 +420,12 @@ fn is_script(commands: &[u8]) -> bool {
         is_script |= matches!(command.spec.handler, Handler::Script(_));
     });
     is_script
+}
+
+fn has_pattern_keys(commands: &[u8]) -> bool {
+    let mut has_patterns = false;
+    each_command(commands, |command| has_patterns |= command.has_pattern_keys());
+    has_patterns
 }
 
 /// Returns all keys of the encoded `commands`.

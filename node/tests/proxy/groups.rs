@@ -385,3 +385,28 @@ fn a_busy_key_does_not_take_other_keys_with_it() {
     assert_eq!(target.call(&["ACL", "SETUSER", "default", "(+restore ~{t}busy)"]), Reply::ok());
     assert_eq!(client.run("MGET {t}busy {t}refused").texts(), ["1", "2"]);
 }
+
+/// Regression: SORT does not run at the target of a move, which lacks the keys of its patterns.
+#[test]
+fn sort_with_patterns_waits_until_its_slot_has_moved() {
+    let nodes = [0; 2].map(|_| Server::Redis.node());
+    let proxy = proxy_for_tags(&nodes, 1);
+    let mut client = proxy.connect();
+    let mut target = nodes[1].connect();
+    assert_eq!(client.run("RPUSH {t}list 1"), Reply::Integer(1));
+    assert_eq!(client.run("SET {t}name:1 one"), Reply::ok());
+    let only_the_list = ["ACL", "SETUSER", "default", "-restore", "(+restore ~{t}list)"];
+    assert_eq!(target.call(&only_the_list), Reply::ok());
+    assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
+    eventually("the move is stuck", || {
+        client.run("PROXY SLOTS").text().contains("NOPERM").then_some(())
+    });
+    let sort = "SORT {t}list GET {t}name:*";
+    let impatient = proxy_for_groups(&nodes.each_ref(), &["timeout 500"]);
+    eventually("SORT is refused", || {
+        let reply = impatient.connect().run(sort);
+        reply.error().contains("while its slot is moving").then_some(())
+    });
+    assert_eq!(target.run("ACL SETUSER default +restore"), Reply::ok());
+    assert_eq!(client.run(sort).texts(), ["one"]);
+}
