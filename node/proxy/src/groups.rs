@@ -5,7 +5,7 @@
 //! Worker 0 owns the state machine. Every worker routes by its latest map, and reports when it has
 //! no command in flight for the slots that the map closes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 use ringfort_routing::cluster_slots::Address;
@@ -50,6 +50,8 @@ pub struct Moves {
     /// the connection they arrived on.
     answers: Vec<(u64, Vec<u8>)>,
     draining: Option<Draining>,
+    /// The group that takes each slot's writes, or took them before the slot was closed.
+    writers: BTreeMap<Slot, Group>,
 }
 
 /// The purpose of a MIGRATE, or of another command that the proxy sends for a moving slot.
@@ -206,6 +208,9 @@ impl Proxy {
             !matches!(&self.places, RoutingTable::Groups(old, _) if old.serial == map.serial);
         let serial = map.serial;
         let has_closed = Slot::all().any(|slot| map.is_closed(slot));
+        if is_new {
+            self.follow_writers(&map);
+        }
         self.places = RoutingTable::Groups(map, self.moves.nodes.clone());
         if !is_new {
             return;
@@ -228,6 +233,24 @@ impl Proxy {
         }
         self.moves.draining = Some(Draining { serial, upstreams });
         self.note_drained();
+    }
+
+    /// Tells WAIT about the slots whose writes go to another group with `map`.
+    fn follow_writers(&mut self, map: &RouteMap) {
+        let mut handovers = BTreeSet::new();
+        for slot in Slot::all() {
+            if let Some(target) = map.writer(slot)
+                && let Some(source) = self.moves.writers.insert(slot, target)
+                && source != target
+            {
+                handovers.insert((source, target));
+            }
+        }
+        for (source, target) in handovers {
+            if let Some((source, target)) = self.primary_of(source).zip(self.primary_of(target)) {
+                self.note_moved_writes(source, target);
+            }
+        }
     }
 
     /// Unblocks commands such as BLPOP that wait on a slot that is about to move. The proxy then

@@ -78,6 +78,20 @@ impl Proxy {
         }
     }
 
+    /// Records that keys have begun to move from the node `source` to `target`. They may include
+    /// any client's unconfirmed writes, which WAIT must then find at the replicas of `target` too.
+    pub(super) fn note_moved_writes(&mut self, source: NodeNumber, target: NodeNumber) {
+        let losses = self.nodes[usize::from(target)].losses;
+        let clients: Vec<_> = self.server.connections().iter().map(|(index, _)| index).collect();
+        for index in clients {
+            let Some(client) = self.server.connection(index) else { continue };
+            let writes = &mut client.pending_replies_mut().writes;
+            if writes.0.iter().any(|written| written.node == source && !written.is_confirmed) {
+                writes.note(target, losses);
+            }
+        }
+    }
+
     /// Returns the nodes that have the client's writes, or all if it has made none. Fails once for
     /// writes that may be lost.
     fn nodes_to_wait_for(

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 
 use crate::common::proxy::{proxy_for_groups, wait_until_backend_down};
-use crate::common::replication::{Server, wait_until_caught_up};
+use crate::common::replication::{Server, replica_of, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually, sentinel};
 
 /// Waits until the proxy reports that all slots are on the backend group with index `group`.
@@ -409,4 +409,22 @@ fn sort_with_patterns_waits_until_its_slot_has_moved() {
     });
     assert_eq!(target.run("ACL SETUSER default +restore"), Reply::ok());
     assert_eq!(client.run(sort).texts(), ["one"]);
+}
+
+/// Regression: WAIT counts the replicas of the group to which a written key has moved.
+#[test]
+fn wait_follows_a_write_to_its_new_group() {
+    let nodes = [0; 2].map(|_| Server::Ours(1).node());
+    let _source_replica = replica_of(&nodes[0], Server::Ours(1));
+    let proxy = proxy_for_tags(&nodes, 1);
+    let mut client = proxy.connect();
+    assert_eq!(client.run("SET {t}key 1"), Reply::ok());
+    assert_eq!(client.run("WAIT 1 0"), Reply::Integer(1));
+    assert_eq!(client.run("SET {t}key 2"), Reply::ok());
+    assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
+    wait_until_tags_moved(&proxy, 1);
+    assert_eq!(client.run("WAIT 1 100"), Reply::Integer(0));
+    let target_replica = replica_of(&nodes[1], Server::Ours(1));
+    assert_eq!(client.run("WAIT 1 0"), Reply::Integer(1));
+    assert_eq!(target_replica.connect().run("GET {t}key").text(), "2");
 }

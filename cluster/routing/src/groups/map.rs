@@ -96,6 +96,14 @@ impl RouteMap {
         }
     }
 
+    /// Returns the group that takes the slot's writes, regardless of leases. A closed slot has none.
+    pub fn writer(&self, slot: Slot) -> Option<Group> {
+        match self.routes[slot.index()] {
+            Route::To(group) | Route::Through { to: group, .. } => Some(group),
+            Route::Held | Route::Nowhere(_) => None,
+        }
+    }
+
     /// Whether this routing map holds back commands for the slot because it is about to move,
     /// regardless of leases. These are the slots that `drained` refers to.
     pub fn is_closed(&self, slot: Slot) -> bool {
