@@ -7,7 +7,11 @@
 //! While slots are open for a migration, keys move in one direction. A key that is missing when its
 //! source is scanned is then at its target for the whole next pass, so a second pass is enough.
 
+use std::collections::BTreeSet;
+
 use md5::{Digest, Md5};
+
+use crate::cluster_slots::Address;
 
 /// The number of values for everything but a node's own cursor. With Ringfort's 36-bit cursors that
 /// makes 53 bits, which a JavaScript number can hold.
@@ -99,36 +103,103 @@ impl Cursor {
     }
 }
 
+/// A line of a reply to CLUSTER NODES.
+struct NodeLine<'a> {
+    id: &'a str,
+    /// `ip:port@bus-port`, which may be followed by a host name.
+    address: &'a str,
+    flags: &'a str,
+    config_epoch: &'a str,
+    slots: Vec<&'a str>,
+    /// The slots that are open for a migration, such as `[3->-id]`.
+    open_slots: Vec<&'a str>,
+}
+
+impl NodeLine<'_> {
+    fn parse(line: &str) -> Option<NodeLine<'_>> {
+        let words: Vec<&str> = line.split(' ').collect();
+        let [id, address, flags, _, _, _, config_epoch, _, ref slots @ ..] = words[..] else {
+            return None;
+        };
+        let (open_slots, slots) = slots.iter().copied().partition(|word| word.starts_with('['));
+        Some(NodeLine { id, address, flags, config_epoch, slots, open_slots })
+    }
+
+    fn is_working_primary(&self) -> bool {
+        let has = |name: &str| self.flags.split(',').any(|flag| flag == name);
+        has("master") && !has("fail") && !has("noaddr")
+    }
+}
+
+/// The replies of a cluster's primaries to CLUSTER NODES.
+pub struct ClusterSurvey<'a> {
+    /// Each primary's line about itself.
+    own: Vec<NodeLine<'a>>,
+    others: Vec<NodeLine<'a>>,
+}
+
+impl<'a> ClusterSurvey<'a> {
+    /// Returns `None` if a node is no longer a primary, or knows another node that has slots.
+    pub fn read(replies: &'a [String]) -> Option<ClusterSurvey<'a>> {
+        let lines = replies.iter().flat_map(|reply| reply.lines()).filter_map(NodeLine::parse);
+        let (own, others) = lines.partition(|line| line.flags.contains("myself,master"));
+        let survey = ClusterSurvey { own, others };
+        let is_covered = |line: &NodeLine| line.slots.is_empty() || survey.has_asked(line.id);
+        let is_complete = survey.own.len() == replies.len() && survey.others.iter().all(is_covered);
+        is_complete.then_some(survey)
+    }
+
+    /// Returns `None` if a node that has no slots imports one.
+    pub fn layout(&self) -> Option<Layout> {
+        if !self.unasked_targets().is_empty() {
+            return None;
+        }
+        let mut layout = Layout::default();
+        for NodeLine { id, config_epoch, slots, open_slots, .. } in &self.own {
+            layout.has_open_slots |= !open_slots.is_empty();
+            // A node that regains a slot takes a new config epoch.
+            layout.version += &format!("{id} {config_epoch} {}\n", slots.join(" "));
+        }
+        Some(layout)
+    }
+
+    /// Returns the working primaries that import their first slot key by key. They have keys,
+    /// although CLUSTER SLOTS omits them.
+    pub fn importers(&self) -> Vec<Address> {
+        let address_of = |id: &str| {
+            let line =
+                self.others.iter().find(|line| line.id == id && line.is_working_primary())?;
+            Address::parse(line.address.split('@').next()?)
+        };
+        self.unasked_targets().into_iter().filter_map(address_of).collect()
+    }
+
+    fn has_asked(&self, id: &str) -> bool {
+        self.own.iter().any(|line| line.id == id)
+    }
+
+    /// Returns the IDs of the migrations' targets that are not among the surveyed nodes.
+    fn unasked_targets(&self) -> BTreeSet<&'a str> {
+        let mut targets = BTreeSet::new();
+        for &slot in self.own.iter().flat_map(|line| &line.open_slots) {
+            if let Some((_, target)) = slot.trim_end_matches(']').split_once("->-")
+                && !self.has_asked(target)
+            {
+                targets.insert(target);
+            }
+        }
+        targets
+    }
+}
+
 /// Reads the layout from the replies of a cluster's primaries to CLUSTER NODES. Returns `None` if one
 /// is no longer a primary, or knows another node that has or imports slots.
 pub fn cluster_layout(replies: &[String]) -> Option<Layout> {
-    let lines = replies.iter().flat_map(|reply| reply.lines());
-    let lines: Vec<Vec<&str>> = lines.map(|line| line.split(' ').collect()).collect();
-    let lines = || lines.iter().filter(|words| words.len() >= 8);
-    let own: Vec<_> = lines().filter(|words| words[2].contains("myself,master")).collect();
-    let is_asked = |id: &str| own.iter().any(|words| words[0] == id);
-    if own.len() != replies.len() || lines().any(|words| words.len() > 8 && !is_asked(words[0])) {
-        return None;
-    }
-    let mut layout = Layout::default();
-    for words in &own {
-        let (open, slots): (Vec<&str>, Vec<&str>) =
-            words[8..].iter().partition(|word| word.starts_with('['));
-        let mut targets = open.iter().filter_map(|it| it.strip_suffix(']')?.split_once("->-"));
-        if targets.any(|(_, target)| !is_asked(target)) {
-            return None;
-        }
-        layout.has_open_slots |= !open.is_empty();
-        // A node that regains a slot takes a new config epoch.
-        layout.version += &format!("{} {} {}\n", words[0], words[6], slots.join(" "));
-    }
-    Some(layout)
+    ClusterSurvey::read(replies)?.layout()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use ringfort_simulation::Random;
 
     use super::*;

@@ -11,8 +11,8 @@ use ringfort_routing::support::{self, Support};
 use ringfort_server::{Flow, Role, commands, start_task};
 
 use super::{
-    Client, Connection, Proxy, audience, config, group_commands, info, own_upstreams, scan,
-    scatter_gather, scripts, tracking, wait,
+    Client, Connection, Proxy, all_keys, audience, config, group_commands, info, own_upstreams,
+    scan, scatter_gather, scripts, tracking, wait,
 };
 
 impl Proxy {
@@ -199,6 +199,9 @@ async fn run_as_task(
         (ConfigSet, _) => config::set(client, args).await,
         (ConfigResetstat | ConfigRewrite, _) => reconfigure::run(client, which, args).await,
         (Search(which), _) => super::search::run(client, which, args).await,
+        (Keys, _) => all_keys::keys(client, &args.args().iter().collect::<Vec<_>>()).await,
+        (Dbsize, _) => all_keys::dbsize(client).await,
+        (Randomkey, _) => all_keys::random_key(client).await,
         (Scan, _) => scan::run(client, &args.args()).await,
         (Script, _) => scripts::run(client, command).await,
         (Wait, _) => wait::run(client, &args.args()).await,

@@ -9,7 +9,7 @@ use ringfort_server::tasks::{Handle, Steps, join_all, tasks_on_all_workers};
 use ringfort_server::{RINGFORT_VERSION, ServerStats, fields};
 
 use super::queries::{self, info_field};
-use super::{Client, Connection, Proxy, Stats, scatter_gather};
+use super::{Client, Connection, Proxy, Stats, all_keys};
 
 const SECTIONS: [&str; 11] = [
     "server",
@@ -116,8 +116,7 @@ async fn of_backends(client: &Client) -> Vec<BackendInfo> {
         let reply = queries::ask_within(client, &node, &[b"INFO"], PATIENCE_MS).await;
         let text = queries::text(&reply.and_then(queries::checked).ok()?);
         let is_group = client.worker.borrow().shared.connection_name.is_some();
-        let keys =
-            if is_group { scatter_gather::count_keys(client, &[node]).await.ok() } else { None };
+        let keys = if is_group { all_keys::count_keys(client, &[node]).await.ok() } else { None };
         Some(BackendInfo { text, keys: keys.map(|keys| keys[0] as u64) })
     };
     let nodes = queries::primaries(client).unwrap_or_default();

@@ -8,6 +8,7 @@
 //! nodes. The logic that needs no sockets is in the crate `ringfort-proxy`.
 
 mod across;
+mod all_keys;
 mod answer;
 mod audience;
 mod backends;

@@ -10,11 +10,11 @@ use ringfort_routing::scan::{Cursor, Layout, cluster_layout};
 use ringfort_server::tasks::join_all;
 
 use super::Client;
+use super::all_keys::is_clients;
 use super::queries::{
     ask_each, ask_within, await_refresh, checked, info_field, primaries, text, timeout_ms, write,
 };
 use super::routing::RoutingTable;
-use super::scatter_gather::is_clients;
 
 const INFO: &[&[u8]] = &[b"INFO", b"server"];
 

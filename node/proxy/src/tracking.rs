@@ -16,8 +16,8 @@ use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::tasks::task_on_worker;
 
+use super::all_keys::is_clients;
 use super::routing::NodeNumber;
-use super::scatter_gather::is_clients;
 use super::upstream::UpstreamKind;
 use super::upstreams::Link;
 use super::{Client, Connection, Handle, Proxy};

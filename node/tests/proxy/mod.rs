@@ -3,6 +3,7 @@
 mod cluster;
 mod differential;
 mod groups;
+mod migrations;
 mod one_server;
 mod replies;
 mod servers;
