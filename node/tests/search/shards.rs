@@ -228,17 +228,62 @@ fn a_backend_that_was_used_elsewhere_gets_the_indexes() {
     assert!(spare.wait_for_log("Another node has changed the index \"i\""));
 }
 
+/// Regression: a server with more keys must not replace the index of those that it joins.
+#[test]
+fn only_the_index_with_two_definitions_fails_until_it_is_defined_again() {
+    let mut live = Node::ringfort(1);
+    let joiner = Node::ringfort(4);
+    for line in [INDEX, "FT.CREATE same PREFIX 1 d: SCHEMA g TAG"] {
+        run(&mut live.connect(), line);
+    }
+    for line in ["FT.CREATE i SCHEMA x TAG", "FT.CREATE same ON HASH PREFIX 1 d: SCHEMA g AS g tag"]
+    {
+        run(&mut joiner.connect(), line);
+    }
+    write(&mut live.connect(), 0..10);
+    write(&mut joiner.connect(), 10..30);
+    let proxy = proxy_for_servers(&[&live, &joiner], &[]);
+    let mut client = proxy.connect();
+    for line in ["FT.SEARCH i *", "FT.ALTER i SCHEMA ADD y TAG", "FT.DROPINDEX i DD"] {
+        assert!(client.run(line).error().contains("different definitions of \"i\""), "{line}");
+    }
+    assert!(live.wait_for_log("different definitions of \"i\""));
+    run(&mut client, "FT.ALIASADD alias same");
+    assert_eq!(run(&mut client, "FT.SEARCH alias * LIMIT 0 0").to_string(), "[:30]");
+    run(&mut live.connect(), "DEBUG RELOAD");
+    assert_eq!(count(&mut live.connect(), "common"), 10);
+    assert!(client.run("FT.SEARCH i *").is_error());
+    run(&mut client, "FT.DROPINDEX i");
+    run(&mut client, INDEX);
+    assert_eq!(count(&mut client, "common"), 30);
+}
+
 #[test]
 fn a_backend_that_has_missed_a_drop_does_not_bring_the_index_back() {
     let mut nodes = [Node::ringfort(1), Node::ringfort(2)];
-    let of_both = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
-    let of_first = proxy_for_servers(&[&nodes[0]], &[]);
-    run(&mut of_both.connect(), INDEX);
-    run(&mut of_first.connect(), "FT.DROPINDEX i");
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    run(&mut proxy.connect(), INDEX);
+    run(&mut nodes[1].connect(), "SAVE");
+    run(&mut proxy.connect(), "FT.DROPINDEX i");
     // The tombstone is stored with the data.
     run(&mut nodes[0].connect(), "DEBUG RELOAD");
-    assert_eq!(run(&mut of_both.connect(), "FT._LIST").to_string(), "[]");
+    run(&mut nodes[1].connect(), "DEBUG RELOAD NOSAVE");
+    assert_eq!(nodes[1].info("search_number_of_indexes"), "1");
+    assert_eq!(run(&mut proxy.connect(), "FT._LIST").to_string(), "[]");
     assert!(nodes[1].wait_for_log("Another node has dropped the index \"i\""));
+    assert_eq!(nodes[1].info("search_number_of_indexes"), "0");
+}
+
+/// Regression: a former shard's drop in another fleet must not remove the index when it returns.
+#[test]
+fn a_backend_does_not_bring_its_drops_from_another_fleet() {
+    let nodes = [Node::ringfort(1), Node::ringfort(2)];
+    let of_both = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    let of_first = proxy_for_servers(&[&nodes[0]], &[]);
+    fill(&of_both);
+    run(&mut of_first.connect(), "FT.DROPINDEX i");
+    run(&mut nodes[0].connect(), "DEBUG RELOAD");
+    assert_finds_all(&mut of_both.connect());
 }
 
 /// Starts a cluster of one shard with a replica, and a primary without slots.

@@ -1,17 +1,37 @@
 //! A catalog is stored and exchanged as the commands that recreate it, so definitions have no format
 //! of their own that could become outdated.
 //!
-//! The encoding is two RESP arrays. The first has the stamp's two numbers and the commands. The
-//! second has the [lineages](super::merge) and the tombstones. Earlier releases write only the
-//! first, and ignore what follows it.
+//! The encoding is three RESP arrays. The first has the stamp's two numbers and the commands. The
+//! second has the [lineages](super::merge) and the tombstones. The third has the disputed names and
+//! the [recipients](super::recipients). Earlier releases write fewer, and ignore the others.
 
 use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
 
 use super::merge::{Item, ItemKind, Lineage};
+use super::recipients::Recipients;
 use super::{Catalog, Entry, Origin, Stamp, WordSet};
 
 const INVALID: Error = Error::syntax("ERR the definitions of the indexes are invalid");
+
+/// The last array that a release writes, and so the rules that it follows.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Format {
+    Commands,
+    History,
+    Disputes,
+}
+
+impl Format {
+    pub(super) fn of(mut encoded: &[u8]) -> Format {
+        for format in [Format::Commands, Format::History] {
+            if next_value(&mut encoded).is_err() || encoded.is_empty() {
+                return format;
+            }
+        }
+        Format::Disputes
+    }
+}
 
 impl Catalog {
     /// Returns the commands that recreate the catalog.
@@ -47,9 +67,19 @@ impl Catalog {
 
     /// Returns the bytes that are stored in an RDB and sent to other nodes.
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(self.stamp)
+        let mut out = self.encode_with(self.stamp);
+        let mut reply = Reply::new(&mut out, Protocol::Resp2);
+        reply.array(2);
+        reply.array_of(&self.disputed, |reply, item| {
+            reply.array(2);
+            reply.text(item.kind.name());
+            reply.bulk(&item.name);
+        });
+        reply.text(&self.recipients.to_string());
+        out
     }
 
+    /// Returns the first two arrays.
     pub(super) fn encode_with(&self, stamp: Stamp) -> Vec<u8> {
         let commands = self.commands();
         let mut out = Vec::new();
@@ -93,12 +123,20 @@ impl Catalog {
         if !bytes.is_empty() {
             catalog.read_history(&next_value(&mut bytes)?).ok_or(INVALID)?;
         }
+        if !bytes.is_empty() {
+            catalog.read_disputes(&next_value(&mut bytes)?).ok_or(INVALID)?;
+        }
         Ok(catalog)
     }
 
-    /// Whether `encoded` is from a release that merges catalogs.
-    pub(crate) fn has_history(mut encoded: &[u8]) -> bool {
-        next_value(&mut encoded).is_ok() && !encoded.is_empty()
+    fn read_disputes(&mut self, disputes: &Value) -> Option<()> {
+        let [disputed, recipients, ..] = disputes.members() else { return None };
+        for item in disputed.members() {
+            let [kind, name] = item.members() else { return None };
+            self.disputed.insert(Item::new(ItemKind::named(kind.bytes()?)?, name.bytes()?));
+        }
+        self.recipients = Recipients::parse(recipients.bytes()?);
+        Some(())
     }
 
     fn read_history(&mut self, history: &Value) -> Option<()> {

@@ -21,9 +21,10 @@ pub struct Installation {
 pub enum Payload<'a> {
     /// The result of [`Catalog::encode`](super::Catalog::encode).
     Catalog(&'a [u8]),
-    /// A command to run on the replaced catalog, and the seed with which that change is shared.
-    /// Earlier releases refuse it, because the argument for the catalog is empty.
-    Change { command: &'a [&'a [u8]], seed: u64 },
+    /// A command to run on the replaced catalog, the seed with which that change is shared, and the
+    /// text of its [recipients](super::recipients). Earlier releases refuse it, because the argument
+    /// for the catalog is empty.
+    Change { command: &'a [&'a [u8]], seed: u64, recipients: &'a str },
 }
 
 impl Installation {
@@ -37,7 +38,8 @@ impl Installation {
         let mut options = self.options();
         let (encoded, command) = match payload {
             Payload::Catalog(encoded) => (encoded, &[][..]),
-            Payload::Change { command, seed } => {
+            Payload::Change { command, seed, recipients } => {
+                options.extend(["RECIPIENTS".to_owned(), recipients.to_owned()]);
                 options.extend(["CHANGE".to_owned(), seed.to_string()]);
                 (&b""[..], command)
             }
@@ -68,14 +70,17 @@ impl Installation {
     pub fn parse<'a>(mut words: Words<'a>) -> Result<(Installation, Payload<'a>), Error> {
         let encoded = words.bytes("the catalog")?;
         let mut installation = Installation::default();
+        let mut recipients = "";
         while let Some(keyword) = words.keyword() {
             match keyword.as_str() {
                 "REPLACES" => installation.replaced = Some(Stamp::parse(&mut words)?),
                 "NEXT" => installation.is_first = true,
                 "SKIPINITIALSCAN" => installation.skips_scan = true,
+                "RECIPIENTS" => recipients = words.text("RECIPIENTS")?,
                 "CHANGE" if installation.replaced.is_some() => {
                     let seed = words.text("CHANGE")?.parse().map_err(|_| bad_value("CHANGE"))?;
-                    return Ok((installation, Payload::Change { command: words.rest(), seed }));
+                    let command = words.rest();
+                    return Ok((installation, Payload::Change { command, seed, recipients }));
                 }
                 _ => {}
             }

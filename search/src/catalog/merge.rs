@@ -14,6 +14,7 @@ use std::fmt;
 use ringfort_sort::ColdSort;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::recipients::Recipients;
 use super::{Catalog, Stamp};
 
 /// A shard that has missed more drops than this brings the oldest of those items back.
@@ -96,7 +97,7 @@ impl Item {
     }
 
     /// The name of an index or alias, which is valid UTF-8.
-    fn text(&self) -> &str {
+    pub(super) fn text(&self) -> &str {
         str::from_utf8(&self.name).unwrap_or_default()
     }
 }
@@ -109,11 +110,13 @@ impl fmt::Display for Item {
 
 impl Catalog {
     /// Returns a catalog with the items of all `catalogs`, except those that have a tombstone. Of
-    /// two unrelated items with one name, that of the earlier catalog remains.
+    /// two unrelated items with one name, that of the earlier catalog remains. The result has the
+    /// greatest of their stamps.
     pub fn merged(catalogs: &[&Catalog]) -> Catalog {
         let mut merged = Catalog::default();
         for catalog in catalogs {
             merged.stamp = merged.stamp.max(catalog.stamp);
+            merged.recipients.add(&catalog.recipients);
             for (id, version) in &catalog.tombstones {
                 let known = merged.tombstones.entry(*id).or_default();
                 *known = (*known).max(*version);
@@ -123,12 +126,13 @@ impl Catalog {
             merged.copy_item(item, source);
         }
         merged.trim_tombstones();
-        // Reusing the stamp spares the shards that are up to date an installation.
-        let is_same = |catalog: &&Catalog| catalog.encode() == merged.encode();
-        if !catalogs.iter().filter(|catalog| catalog.stamp == merged.stamp).any(is_same) {
-            merged.advance_stamp();
-        }
         merged
+    }
+
+    /// Whether both are equal, apart from their stamps and recipients.
+    pub(super) fn has_same_content(&self, other: &Catalog) -> bool {
+        self.disputed == other.disputed
+            && self.encode_with(Stamp::default()) == other.encode_with(Stamp::default())
     }
 
     /// Returns the catalog that each item is taken from.
@@ -184,27 +188,30 @@ impl Catalog {
                 self.dictionaries.insert_mut(item.name.clone(), words);
             }
         }
+        let as_alias = Item::new(ItemKind::Alias, name);
+        if item.kind != ItemKind::Dictionary && source.disputed.contains(&as_alias) {
+            self.disputed.insert(as_alias);
+        }
         if let Some(lineage) = source.lineages.get(&item) {
             self.lineages.insert_mut(item, *lineage);
         }
     }
 
-    /// Gives a lineage to each item that has none. No other call may have the same `seed`.
+    /// Gives a lineage to each item that has none, and leaves the stamp to the caller. No other call
+    /// may have the same `seed`.
     pub(crate) fn share(&mut self, seed: u64) {
         let mut unshared = self.items();
         unshared.retain(|item| !self.lineages.contains_key(item));
-        if unshared.is_empty() {
-            return;
-        }
         for (position, item) in unshared.into_iter().enumerate() {
             self.lineages.insert_mut(item, Lineage::new(position, seed));
         }
-        self.advance_stamp();
     }
 
-    /// Whether each item has a lineage, so that merging equal catalogs would change nothing.
+    /// Whether merging catalogs with this stamp would change nothing: each item has a lineage, and
+    /// no index is disputed.
     pub fn is_shared(&self) -> bool {
-        self.lineages.size() == self.indexes.size() + self.aliases.size() + self.dictionaries.size()
+        let items_len = self.indexes.size() + self.aliases.size() + self.dictionaries.size();
+        self.lineages.size() == items_len && !self.has_disputed_index()
     }
 
     /// Makes the last command apply to all shards. Each node that has run it on the same catalog
@@ -222,22 +229,18 @@ impl Catalog {
             }
         }
         self.trim_tombstones();
+        self.recipients = Recipients::default();
         // A shard of an earlier release tells concurrent changes apart only by their equal versions,
         // so the version stays.
         self.stamp.digest = xxh3_64_with_seed(&seed.to_le_bytes(), self.stamp.digest);
     }
 
-    fn has(&self, item: &Item) -> bool {
+    pub(super) fn has(&self, item: &Item) -> bool {
         match item.kind {
             ItemKind::Index => self.indexes.contains_key(item.text()),
             ItemKind::Alias => self.aliases.contains_key(item.text()),
             ItemKind::Dictionary => self.dictionaries.contains_key(&item.name),
         }
-    }
-
-    /// Returns the catalog of a node whose drops must not apply to others.
-    pub(super) fn without_tombstones(self) -> Catalog {
-        Catalog { tombstones: BTreeMap::new(), ..self }
     }
 
     fn trim_tombstones(&mut self) {
@@ -251,12 +254,15 @@ impl Catalog {
     }
 
     /// Two coordinators that come to the same result also give it the same stamp.
-    fn advance_stamp(&mut self) {
-        let digest = xxh3_64(&self.encode_with(Stamp::default()));
+    pub(super) fn advance_stamp(&mut self) {
+        let mut digest = xxh3_64(&self.encode_with(Stamp::default()));
+        for item in &self.disputed {
+            digest = xxh3_64_with_seed(&item.name, digest);
+        }
         self.stamp = Stamp { version: self.stamp.version.saturating_add(1), digest };
     }
 
-    fn items(&self) -> Vec<Item> {
+    pub(super) fn items(&self) -> Vec<Item> {
         let indexes = self.indexes.keys().map(|name| Item::new(ItemKind::Index, name));
         let aliases = self.aliases.keys().map(|name| Item::new(ItemKind::Alias, name));
         let dictionaries =

@@ -1,18 +1,21 @@
 //! Everything that is defined for search, and the commands that change it.
 
+mod conflicts;
 mod encoding;
 pub mod installation;
 pub mod merge;
 pub mod recent;
+pub mod recipients;
 pub mod reconcile;
 pub mod share_record;
 mod synonyms;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use merge::{ChangedItem, Item, ItemKind, Lineage};
 use recent::RecentChanges;
+use recipients::Recipients;
 use ringfort_resp::Reply;
 use ringfort_resp::error::{Error, ErrorKind};
 use rpds::RedBlackTreeMapSync;
@@ -43,6 +46,9 @@ pub struct Catalog {
     lineages: RedBlackTreeMapSync<Item, Lineage>,
     /// The IDs of dropped lineages, each with the version of the catalog at the drop.
     tombstones: BTreeMap<u64, u64>,
+    /// The indexes and aliases that the shards [disagree about](conflicts).
+    disputed: BTreeSet<Item>,
+    recipients: Recipients,
     /// The items that the last command has changed, for [`Catalog::share_last_change`].
     last_change: Vec<ChangedItem>,
     recent: RecentChanges,
@@ -103,7 +109,7 @@ impl Origin<'_> {
 }
 
 impl Catalog {
-    /// Two catalogs with the same stamp are equal.
+    /// Two catalogs with the same stamp are equal, except in their disputed indexes.
     pub fn stamp(&self) -> Stamp {
         self.stamp
     }
@@ -169,10 +175,13 @@ impl Catalog {
         let name = words.keyword().unwrap_or_default();
         let name = name.trim_start_matches('_').trim_start_matches("FT.").trim_start_matches('_');
         if matches!(origin, Origin::Trusted)
-            && let Some(seed) = share_record::seed_of(command)
+            && let Some(record) = share_record::parse(command)
             && !self.aliases.contains_key(&*String::from_utf8_lossy(command[1]))
         {
-            self.share_last_change(seed);
+            match record {
+                share_record::Record::Seed(seed) => self.share_last_change(seed),
+                share_record::Record::Recipients(recipients) => self.recipients = recipients,
+            }
             return Ok(Outcome::default());
         }
         self.last_change.clear();
@@ -364,18 +373,28 @@ impl Catalog {
         Ok(())
     }
 
-    /// Counts a change of an item that has been shared.
+    /// Counts a change of an item that has been shared. That of an alias ends its dispute.
     fn note_change(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
         let item = Item::new(kind, name);
         let before = self.lineages.get(&item).copied();
-        if let Some(lineage) = self.lineages.get_mut(&item) {
-            lineage.changes = lineage.changes.saturating_add(1);
+        self.count_change(&item);
+        if kind == ItemKind::Alias {
+            self.disputed.remove(&item);
         }
         self.last_change.push(ChangedItem { item, before });
     }
 
+    fn count_change(&mut self, item: &Item) {
+        if let Some(lineage) = self.lineages.get_mut(item) {
+            lineage.changes = lineage.changes.saturating_add(1);
+        }
+    }
+
     fn note_removal(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
         self.note_change(kind, name.as_ref());
+        if kind == ItemKind::Index {
+            self.disputed.retain(|item| item.name != name.as_ref());
+        }
         self.lineages.remove_mut(&Item::new(kind, name));
     }
 }

@@ -4,13 +4,17 @@
 //! coordinator cannot undo a change or a flush that it has not seen.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_resp::error::Error;
 use ringfort_resp::{Reply, Value};
 use ringfort_sort::ColdSort;
 
+use super::conflicts::{self, Disputes};
+use super::encoding::Format;
 use super::recent::SharedChange;
+use super::recipients::{dropped_lineages, forget_foreign_drops};
 use super::{Catalog, Stamp};
 
 /// A shard's reply to _FT.CATALOG.
@@ -18,6 +22,27 @@ pub struct Report {
     /// 0 for a node without slots, and otherwise one more than the number of its keys.
     weight: u64,
     encoded: Vec<u8>,
+    address: Option<String>,
+}
+
+/// A decoded [`Report`].
+#[derive(Clone)]
+pub(super) struct Shard<'a> {
+    /// Among the reports.
+    pub position: usize,
+    pub address: Option<&'a str>,
+    pub catalog: Catalog,
+    weight: u64,
+}
+
+impl Shard<'_> {
+    pub fn owns_slots(&self) -> bool {
+        self.weight > 0
+    }
+
+    pub fn keys(&self) -> u64 {
+        self.weight.saturating_sub(1)
+    }
 }
 
 /// A shard's reply to `_FT.CATALOG SINCE version digest`, which earlier releases refuse.
@@ -69,17 +94,30 @@ impl Summary {
 /// The result of [`reconcile`].
 pub struct Reconciled {
     pub catalog: Catalog,
-    /// The result of [`Catalog::encode`].
-    pub encoded: Vec<u8>,
     /// The stamp of each report.
     pub stamps: Vec<Stamp>,
+    encoded: Vec<u8>,
+    /// For the shards that keep another definition of a disputed index, by their positions.
+    variants: BTreeMap<usize, Vec<u8>>,
+}
+
+impl Reconciled {
+    /// Returns the encoded catalog for the shard whose report was at `position`.
+    pub fn encoded_for(&self, position: usize) -> &[u8] {
+        self.variants.get(&position).unwrap_or(&self.encoded)
+    }
 }
 
 impl Report {
     /// `keys` is `None` for a node without slots.
     pub fn new(catalog: &Catalog, keys: Option<usize>) -> Report {
         let weight = keys.map_or(0, |keys| keys as u64 + 1);
-        Report { weight, encoded: catalog.encode() }
+        Report { weight, encoded: catalog.encode(), address: None }
+    }
+
+    /// Adds the `host:port` that the report has come from.
+    pub fn with_address(self, address: &str) -> Report {
+        Report { address: Some(address.to_owned()), ..self }
     }
 
     /// Writes the reply to _FT.CATALOG.
@@ -92,7 +130,8 @@ impl Report {
     /// The inverse of [`Report::write`].
     pub fn parse(reply: &Value) -> Option<Report> {
         let [Value::Integer(weight), Value::Bulk(encoded)] = reply.members() else { return None };
-        Some(Report { weight: u64::try_from(*weight).ok()?, encoded: encoded.to_vec() })
+        let weight = u64::try_from(*weight).ok()?;
+        Some(Report { weight, encoded: encoded.to_vec(), address: None })
     }
 
     /// Whether the node serves any slot, which a node outside a cluster always does.
@@ -107,40 +146,71 @@ impl Report {
 }
 
 /// Returns the catalog for all shards. No other call may have the same `seed`.
-///
-/// If two shards have unrelated items with one name, that of the shard with more keys remains. The
-/// tombstones of a node without slots are ignored, because it may come from another cluster.
 pub fn reconcile(reports: &[Report], seed: u64) -> Result<Reconciled, Error> {
-    let mut shards: Vec<(&Report, Catalog)> = Vec::new();
-    for report in reports {
-        let twin = shards.iter().find(|(other, _)| other.encoded == report.encoded);
+    let mut shards = decode(reports)?;
+    let stamps = shards.iter().map(|shard| shard.catalog.stamp()).collect();
+    shards.cold_sort_by_key(|shard| Reverse(shard.weight));
+    let format = reports.iter().map(|report| Format::of(&report.encoded)).min();
+    let (catalog, disputes) = match format {
+        // An earlier release keeps no tombstones, and takes the latest catalog as a whole.
+        None | Some(Format::Commands) => {
+            let owners = shards.into_iter().filter(Shard::owns_slots);
+            let latest = owners.map(|shard| shard.catalog).max_by_key(Catalog::stamp);
+            (latest.unwrap_or_default(), Disputes::default())
+        }
+        Some(format) => merge(&shards, format, seed),
+    };
+    let mut variants = BTreeMap::new();
+    for position in 0..reports.len() {
+        if let Some(variant) = disputes.variant(&catalog, position) {
+            variants.insert(position, variant.encode());
+        }
+    }
+    Ok(Reconciled { encoded: catalog.encode(), catalog, stamps, variants })
+}
+
+fn decode(reports: &[Report]) -> Result<Vec<Shard<'_>>, Error> {
+    let mut shards: Vec<Shard> = Vec::new();
+    for (position, report) in reports.iter().enumerate() {
+        let twin = reports[..position].iter().position(|other| other.encoded == report.encoded);
         let catalog = match twin {
-            Some((_, catalog)) => catalog.clone(),
+            Some(twin) => shards[twin].catalog.clone(),
             None => Catalog::decode(&report.encoded)?,
         };
-        shards.push((report, catalog));
+        let address = report.address.as_deref();
+        shards.push(Shard { position, address, catalog, weight: report.weight });
     }
-    let stamps = shards.iter().map(|(_, catalog)| catalog.stamp()).collect();
-    shards.cold_sort_by_key(|(report, _)| Reverse(report.weight));
-    let mut distinct: Vec<Catalog> = Vec::new();
-    let can_merge = reports.iter().all(|report| Catalog::has_history(&report.encoded));
-    for (report, catalog) in shards {
-        if distinct.iter().any(|other| other.stamp() == catalog.stamp()) {
-            continue;
-        }
-        if report.owns_slots() {
-            distinct.push(catalog);
-        } else if can_merge {
-            distinct.push(catalog.without_tombstones());
-        }
-    }
-    let catalog = if can_merge {
-        let mut merged = Catalog::merged(&distinct.iter().collect::<Vec<_>>());
-        merged.share(seed);
-        merged
-    } else {
-        // An earlier release keeps no tombstones, and takes the latest catalog as a whole.
-        distinct.into_iter().max_by_key(Catalog::stamp).unwrap_or_default()
+    Ok(shards)
+}
+
+/// `reported` is in the order of descending weights. A shard whose `format` cannot record a dispute
+/// would not refuse its queries, so the definition of the shard with more keys then remains.
+fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
+    let mut shards = reported.to_vec();
+    forget_foreign_drops(&mut shards);
+    let dropped = dropped_lineages(&shards);
+    let disputes = match format {
+        Format::Disputes => conflicts::settle(&mut shards),
+        _ => Disputes::default(),
     };
-    Ok(Reconciled { encoded: catalog.encode(), catalog, stamps })
+    let catalogs: Vec<_> = shards.iter().map(|shard| &shard.catalog).collect();
+    let mut merged = Catalog::merged(&catalogs);
+    disputes.mark(&mut merged);
+    for shard in reported.iter().filter(|shard| shard.owns_slots()) {
+        merged.add_words_of(&shard.catalog, &dropped);
+    }
+    merged.share(seed);
+    // Reusing the stamp spares the shards that are up to date an installation.
+    let is_up_to_date = |shard: &Shard| {
+        let variant = disputes.variant(&merged, shard.position);
+        variant.as_ref().unwrap_or(&merged).has_same_content(&shard.catalog)
+    };
+    let mut latest = reported.iter().filter(|shard| shard.catalog.stamp() == merged.stamp());
+    let may_differ = reported.iter().any(|shard| shard.catalog.has_disputed_index());
+    let keeps_stamp =
+        if may_differ { latest.all(is_up_to_date) } else { latest.take(1).all(is_up_to_date) };
+    if !keeps_stamp {
+        merged.advance_stamp();
+    }
+    (merged, disputes)
 }

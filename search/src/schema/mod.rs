@@ -1,5 +1,6 @@
 //! The definition of an index: which keys it covers, and how their fields are indexed.
 
+mod comparison;
 mod parse;
 pub mod redis_rdb;
 mod vector;

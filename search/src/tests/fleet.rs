@@ -19,6 +19,9 @@ use crate::words::Words;
 const NODES: usize = 4;
 const NAMES: usize = 3;
 
+/// The keys of each node that has slots.
+const KEYS: [Option<usize>; NODES] = [Some(9), Some(0), None, None];
+
 /// The fleet's indexes have the first field, and those from elsewhere the second.
 const OWN_FIELD: &str = "own";
 const FOREIGN_FIELD: &str = "foreign";
@@ -62,7 +65,7 @@ struct Message {
     command: OwnedArgs,
 }
 
-/// Node 0 has the most keys, and never leaves.
+/// Node 0 has all keys, and never leaves.
 struct Fleet {
     catalogs: Vec<Catalog>,
     /// The encoding of each catalog that a change has led to, on any node.
@@ -106,13 +109,14 @@ impl Fleet {
     /// Returns the merged catalog, and the messages that install it.
     fn read_catalogs(&mut self) -> (Catalog, Vec<Message>) {
         let seed = self.new_seed();
-        let report = |node: &usize| Report::new(&self.catalogs[*node], Some(NODES - node));
+        let report = |node: &usize| Report::new(&self.catalogs[*node], KEYS[*node]);
         let reports: Vec<_> = self.members.iter().map(report).collect();
         let reconciled = reconcile(&reports, seed).unwrap();
-        let catalog = Catalog::decode(&reconciled.encoded).unwrap();
-        let messages = self.members.iter().zip(reconciled.stamps).map(|(node, stamp)| Message {
+        let encoded = reconciled.encoded_for(0);
+        let catalog = Catalog::decode(encoded).unwrap();
+        let messages = self.members.iter().zip(&reconciled.stamps).map(|(node, stamp)| Message {
             node: *node,
-            command: Installation::replacing(stamp).command(Payload::Catalog(&reconciled.encoded)),
+            command: Installation::replacing(*stamp).command(Payload::Catalog(encoded)),
         });
         let messages = messages.collect();
         (catalog, messages)
@@ -129,7 +133,7 @@ impl Fleet {
                     *own = given;
                 }
             }
-            Payload::Change { command, seed } if installation.accepts_change(own.stamp(), true) => {
+            Payload::Change { command, seed, .. } if installation.accepts_change(own.stamp(), true) => {
                 own.change(command, &Origin::Trusted).unwrap();
                 // As on a replica.
                 let record = share_record::command(seed);
@@ -163,7 +167,7 @@ impl Fleet {
         catalog.share_last_change(seed);
         self.changed.insert(catalog.stamp(), catalog.encode());
         let words = words(line);
-        let payload = Payload::Change { command: &slices(&words), seed };
+        let payload = Payload::Change { command: &slices(&words), seed, recipients: "" };
         let command = Installation::replacing(before.stamp()).command(payload);
         for node in self.members.iter().skip(1) {
             self.in_flight.push(Message { node: *node, command: command.clone() });

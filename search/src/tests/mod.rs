@@ -3,6 +3,7 @@
 mod errors;
 mod examples;
 mod fleet;
+mod joining;
 mod limits;
 mod model;
 mod queue;

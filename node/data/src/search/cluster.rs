@@ -109,7 +109,10 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
     }
     let first = all.len() - words.rest().len();
     let is_info = words.keyword().is_some_and(|name| name == "FT.INFO");
-    let index = indexes.get(&indexes.catalog.find(words.bytes("the index")?)?.definition.name)?;
+    let name = words.bytes("the index")?;
+    // A coordinator of an earlier release does not check this.
+    indexes.catalog.check_undisputed(name)?;
+    let index = indexes.get(&indexes.catalog.find(name)?.definition.name)?;
     call.check_access(&index.definition)?;
     if is_info {
         return Ok(shards::answer_info(query::state(client, call, index).await, &before));
@@ -213,7 +216,7 @@ async fn try_to_give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Re
     let (given, encoded) = if replaces_all {
         (own.stamp(), own.encode())
     } else {
-        (merged.catalog.stamp(), merged.encoded)
+        (merged.catalog.stamp(), merged.encoded_for(1).to_vec())
     };
     if replaced == given {
         return Ok(true);

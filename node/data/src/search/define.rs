@@ -9,6 +9,7 @@ use ringfort_persistence::load::is_data_partial;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
+use ringfort_search::catalog::Catalog;
 use ringfort_search::index::{Fields, Index};
 use ringfort_search::indexes::{Blueprint, Indexes, Replacement};
 use ringfort_server::tasks::{Steps, blocking, sleep_ms};
@@ -22,7 +23,7 @@ use crate::worker::{Client, Worker, WorkerHandle};
 pub async fn install(worker: &WorkerHandle, locked: &TaskGuard, blueprint: Blueprint) {
     let is_load = blueprint.is_of_snapshot();
     let old = Arc::clone(&worker.borrow().node().search.indexes);
-    if old.catalog.stamp() == blueprint.catalog.stamp() && old.iter().len() == 0 {
+    if is_unchanged(&blueprint.catalog, &old.catalog) && old.iter().len() == 0 {
         return;
     }
     let hasher = worker.borrow().keyspace().hasher.clone();
@@ -48,6 +49,10 @@ pub async fn install(worker: &WorkerHandle, locked: &TaskGuard, blueprint: Bluep
         borrowed.server_mut().spawn(free(worker.clone(), index));
     }
     scan::start(&mut borrowed, changed.iter());
+}
+
+fn is_unchanged(catalog: &Catalog, before: &Catalog) -> bool {
+    catalog.stamp() == before.stamp() && catalog.recipients() == before.recipients()
 }
 
 fn warn_if_unsupported(indexes: &Indexes, name: &str) {
@@ -133,7 +138,7 @@ pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
     }
     let outcome = update(client, |indexes| {
         let (catalog, outcome) = call.changed(&indexes.catalog)?;
-        if catalog.stamp() == indexes.catalog.stamp() {
+        if is_unchanged(&catalog, &indexes.catalog) {
             return Ok((None, outcome));
         }
         let blueprint = Blueprint::after(catalog, &outcome);

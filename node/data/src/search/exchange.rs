@@ -9,6 +9,7 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_search::catalog::installation::{Installation, Payload};
 use ringfort_search::catalog::merge::{Difference, Item};
+use ringfort_search::catalog::recipients::Recipients;
 use ringfort_search::catalog::reconcile::{Report, Summary};
 use ringfort_search::catalog::{Catalog, Origin, Stamp, share_record};
 use ringfort_search::indexes::Blueprint;
@@ -56,8 +57,9 @@ pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error>
     let (installation, payload) = Installation::parse(Words::new(&words[1..]))?;
     let is_installed = match payload {
         Payload::Catalog(_) => install_catalog(client, call, installation).await?,
-        Payload::Change { command, seed } => {
-            install_change(client, installation, command, seed).await?
+        Payload::Change { command, seed, recipients } => {
+            let recipients = Recipients::parse(recipients.as_bytes());
+            install_change(client, installation, command, seed, recipients).await?
         }
     };
     Ok(client.reply(|reply| reply.int(is_installed.into())))
@@ -80,6 +82,10 @@ async fn install_catalog(
         // The log had them before the restart.
         if !is_data_partial(&*client.worker.borrow()) {
             log_differences(catalog.differences(&indexes.catalog));
+            for error in catalog.new_disputes(&indexes.catalog) {
+                let reason = error.0.trim_start_matches("ERR ");
+                ringfort_server::warning!("Queries across the shards fail, because {reason}");
+            }
         }
         let blueprint = Blueprint::of(catalog, installation.skips_scan);
         let logged = vec![OwnedArgs::clone(&call.args)];
@@ -93,6 +99,7 @@ async fn install_change(
     installation: Installation,
     command: &[&[u8]],
     seed: u64,
+    recipients: Recipients,
 ) -> Result<bool, Error> {
     let is_installed = define::update(client, |indexes| {
         let own = indexes.catalog.stamp();
@@ -104,8 +111,13 @@ async fn install_change(
         log_differences(catalog.last_differences(&indexes.catalog));
         catalog.share_last_change(seed);
         catalog.remember_change(own, command, seed);
+        let logged = vec![
+            define::logged_form(command),
+            share_record::command(seed),
+            share_record::recipients_command(&recipients),
+        ];
+        catalog.set_recipients(recipients);
         let blueprint = Blueprint::after(catalog, &outcome);
-        let logged = vec![define::logged_form(command), share_record::command(seed)];
         Ok((Some(Update { blueprint, logged }), true))
     });
     is_installed.await

@@ -15,6 +15,7 @@ use ringfort_net::clock::{monotonic_us, wall_clock_us};
 use ringfort_resp::Value;
 use ringfort_resp::error::Error;
 use ringfort_search::catalog::installation::{Installation, Payload};
+use ringfort_search::catalog::recipients::Recipients;
 use ringfort_search::catalog::reconcile::{self, Reconciled, Report, Summary};
 use ringfort_search::catalog::{Catalog, Stamp};
 use ringfort_search::shards::OTHER_CATALOG;
@@ -65,12 +66,11 @@ async fn compute<R: Role, T: Send + 'static>(
 /// Returns whether all of these shards have taken their installations.
 async fn install<N, R: Shards<N>>(
     worker: &Handle<R>,
-    payload: Payload<'_>,
-    installations: &[(&String, Installation)],
+    installations: &[(&String, Installation, Payload<'_>)],
 ) -> Result<bool, ShardError> {
     let channel = &Channel::least_used();
-    let answers = installations.iter().map(|(address, installation)| async move {
-        let command = installation.command(payload);
+    let answers = installations.iter().map(|(address, installation, payload)| async move {
+        let command = installation.command(*payload);
         let words: Vec<_> = command.args().iter().collect();
         channel.ask(worker, address, &words, ANSWER_MS, None).await
     });
@@ -141,22 +141,25 @@ async fn exchange_catalogs<N, R: Shards<N>>(
     addresses: &BTreeSet<String>,
 ) -> Result<Agreement, Error> {
     let mut reports = Vec::new();
-    for answer in ask_each(worker, addresses, &[b"_FT.CATALOG"], ANSWER_MS).await {
-        reports.push(Report::parse(&answer?).ok_or(UNSETTLED)?);
+    let answers = ask_each(worker, addresses, &[b"_FT.CATALOG"], ANSWER_MS).await;
+    for (address, answer) in addresses.iter().zip(answers) {
+        reports.push(Report::parse(&answer?).ok_or(UNSETTLED)?.with_address(address));
     }
     let first = addresses.iter().zip(&reports).find(|(_, report)| report.owns_slots());
     let first = first.ok_or(UNSETTLED)?.0.clone();
-    let Reconciled { catalog, encoded, stamps } = merge(worker, reports).await?;
+    let merged = merge(worker, reports).await?;
     let mut installations = Vec::new();
-    for (address, stamp) in addresses.iter().zip(stamps) {
-        if stamp != catalog.stamp() {
-            installations.push((address, Installation::replacing(stamp)));
+    for (position, address) in addresses.iter().enumerate() {
+        let stamp = merged.stamps[position];
+        if stamp != merged.catalog.stamp() {
+            let payload = Payload::Catalog(merged.encoded_for(position));
+            installations.push((address, Installation::replacing(stamp), payload));
         }
     }
-    if !install(worker, Payload::Catalog(&encoded), &installations).await? {
+    if !install(worker, &installations).await? {
         return Err(OTHER_CATALOG);
     }
-    let catalog = Arc::new(catalog);
+    let catalog = Arc::new(merged.catalog);
     worker.borrow().note_catalog(&catalog);
     Ok(Agreement { catalog, first, takes_changes: false, has_replica: false })
 }
@@ -192,6 +195,7 @@ pub async fn define<N, R: Shards<N>>(
     if changed.stamp() == catalog.stamp() {
         return Ok(call.client.reply(|reply| outcome.write(reply)));
     }
+    catalog.check_undisputed_change(call.args.args().at(1), &changed, &outcome)?;
     let addresses = worker.borrow().layout()?.addresses;
     if has_replica || !addresses.contains(&first) {
         return Err(UNSETTLED);
@@ -201,10 +205,12 @@ pub async fn define<N, R: Shards<N>>(
     }
     let seed = new_seed();
     changed.share_last_change(seed);
+    changed.set_recipients(Recipients::of(&addresses));
+    let recipients = changed.recipients().to_string();
     let command = call.words();
     let encoded;
     let payload = if takes_changes {
-        Payload::Change { command: &command, seed }
+        Payload::Change { command: &command, seed, recipients: &recipients }
     } else {
         encoded = changed.encode();
         Payload::Catalog(&encoded)
@@ -212,13 +218,13 @@ pub async fn define<N, R: Shards<N>>(
     let installation =
         Installation { skips_scan: outcome.skips_scan, ..Installation::replacing(catalog.stamp()) };
     let decision = Installation { is_first: true, ..installation };
-    if !install(worker, payload, &[(&first, decision)]).await? {
+    if !install(worker, &[(&first, decision, payload)]).await? {
         return Err(OTHER_CATALOG);
     }
     // A shard that refuses has changed meanwhile, and the next query merges its catalog.
     let others = addresses.iter().filter(|address| **address != first);
-    let others: Vec<_> = others.map(|address| (address, installation)).collect();
-    if let Err(error) = install(worker, payload, &others).await {
+    let others: Vec<_> = others.map(|address| (address, installation, payload)).collect();
+    if let Err(error) = install(worker, &others).await {
         let reason = Error::from(error).0;
         return Err(Error::text(format!(
             "ERR the change has been made, but has not reached all shards yet: {reason}"

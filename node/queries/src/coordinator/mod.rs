@@ -82,6 +82,7 @@ pub async fn run<N, R: Shards<N>>(
     // Only a query is worth trying with the known catalog, as each shard then checks it.
     if matches!(which, SearchCommand::Query | SearchCommand::Info)
         && known.find(call.args.args().at(1)).is_ok()
+        && known.check_undisputed(call.args.args().at(1)).is_ok()
     {
         match gathering::query(&mut call, which, &known).await {
             // A query that seems invalid may be valid for a newer definition.
@@ -111,7 +112,10 @@ async fn run_reconciled<N, R: Shards<N>>(
     match which {
         SearchCommand::Define => catalogs::define(call, agreement).await,
         SearchCommand::Describe => call.describe(agreement.catalog).await,
-        _ => gathering::query(call, which, &agreement.catalog).await,
+        _ => {
+            agreement.catalog.check_undisputed(call.args.args().at(1))?;
+            gathering::query(call, which, &agreement.catalog).await
+        }
     }
 }
 

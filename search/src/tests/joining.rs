@@ -1,0 +1,202 @@
+//! What a server with a past does to the definitions of the fleet that it joins.
+
+use std::collections::BTreeSet;
+
+use ringfort_commands::testing::words;
+
+use super::slices;
+use crate::catalog::recipients::Recipients;
+use crate::catalog::reconcile::{Report, reconcile};
+use crate::catalog::{Catalog, Origin};
+use crate::schema::Definition;
+
+#[derive(Clone)]
+struct Server {
+    address: &'static str,
+    keys: usize,
+    catalog: Catalog,
+}
+
+fn server(address: &'static str, keys: usize, lines: &[&str]) -> Server {
+    let mut catalog = Catalog::default();
+    for line in lines {
+        catalog.change(&slices(&words(line)), &Origin::Trusted).unwrap();
+    }
+    Server { address, keys, catalog }
+}
+
+impl Server {
+    /// Runs a command as a coordinator of these `shards` has it run.
+    fn define(&mut self, line: &str, shards: &[&str]) {
+        self.catalog.change(&slices(&words(line)), &Origin::Trusted).unwrap();
+        self.catalog.share_last_change(self.catalog.stamp().digest);
+        let addresses: BTreeSet<_> = shards.iter().map(|shard| shard.to_string()).collect();
+        self.catalog.set_recipients(Recipients::of(&addresses));
+    }
+
+    fn has_field(&self, index: &str, field: &str) -> bool {
+        let entry = self.catalog.find(index.as_bytes());
+        entry.is_ok_and(|entry| entry.definition.field_named(field.as_bytes()).is_some())
+    }
+
+    fn is_disputed(&self, name: &str) -> bool {
+        self.catalog.check_undisputed(name.as_bytes()).is_err()
+    }
+}
+
+/// Reconciles the servers, and asserts that doing so again changes nothing.
+#[track_caller]
+fn join(servers: &mut [Server]) {
+    for is_repetition in [false, true] {
+        let report = |server: &Server| {
+            Report::new(&server.catalog, Some(server.keys)).with_address(server.address)
+        };
+        let reports: Vec<_> = servers.iter().map(report).collect();
+        let reconciled = reconcile(&reports, servers[0].catalog.stamp().digest ^ 1).unwrap();
+        for (position, server) in servers.iter_mut().enumerate() {
+            if server.catalog.stamp() != reconciled.catalog.stamp() {
+                assert!(!is_repetition, "{} has not settled", server.address);
+                server.catalog = Catalog::decode(reconciled.encoded_for(position)).unwrap();
+            }
+        }
+    }
+}
+
+const OWN: &str = "FT.CREATE i SCHEMA own TEXT";
+const FOREIGN: &str = "FT.CREATE i SCHEMA foreign TEXT";
+
+/// Regression: a server with more keys must not replace the fleet's index.
+#[test]
+fn only_the_name_with_two_definitions_is_disputed_and_each_shard_keeps_its_own() {
+    let live = server("a:1", 5, &[OWN, "FT.ALIASADD alias i", "FT.CREATE other SCHEMA t TAG"]);
+    let mut servers = [live, server("b:1", 50, &[FOREIGN])];
+    join(&mut servers);
+    assert!(servers[0].has_field("i", "own"));
+    assert!(servers[1].has_field("i", "foreign"));
+    for server in &servers {
+        assert_eq!(["i", "alias", "other"].map(|name| server.is_disputed(name)), [true, true, false]);
+    }
+
+    let mut without_joiner = [servers[0].clone()];
+    join(&mut without_joiner);
+    assert!(!without_joiner[0].is_disputed("i"));
+
+    for server in &mut servers {
+        server.define("FT.DROPINDEX i", &["a:1", "b:1"]);
+        server.define(OWN, &["a:1", "b:1"]);
+        assert!(!server.is_disputed("i"));
+    }
+    assert_eq!(servers[0].catalog.encode(), servers[1].catalog.encode());
+}
+
+#[test]
+fn a_definition_prevails_over_that_of_a_server_without_keys_or_of_a_smaller_minority() {
+    let mut servers = [server("a:1", 5, &[OWN]), server("b:1", 0, &[FOREIGN])];
+    join(&mut servers);
+    assert!(servers[1].has_field("i", "own") && !servers[1].is_disputed("i"));
+
+    let mut servers =
+        [server("a:1", 5, &[OWN]), server("b:1", 5, &[OWN]), server("c:1", 9, &[FOREIGN])];
+    join(&mut servers);
+    assert!(servers[2].has_field("i", "own") && !servers[2].is_disputed("i"));
+}
+
+#[test]
+fn equivalent_indexes_and_dictionaries_get_the_words_of_both() {
+    let first = server("a:1", 5, &[OWN, "FT.SYNUPDATE i 1 big large", "FT.DICTADD d one"]);
+    let respelled = "FT.CREATE i ON HASH SCHEMA own AS own text WEIGHT 1.0";
+    let second = server("b:1", 50, &[respelled, "FT.DICTADD d two"]);
+    let mut servers = [first, second];
+    join(&mut servers);
+    for server in &servers {
+        assert!(!server.is_disputed("i"));
+        assert_eq!(server.catalog.find(b"i").unwrap().synonyms.of(b"big"), [b"large"]);
+        assert_eq!(server.catalog.dictionary(b"d").unwrap().size(), 2);
+    }
+}
+
+#[test]
+fn definitions_are_compared_by_their_meaning() {
+    let parse = |line: &str| Definition::parse("i", &slices(&words(line))).unwrap().0;
+    let vector = "v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+    let text = format!("PREFIX 2 a: b: FILTER @n>1 SCHEMA g TAG n NUMERIC {vector}");
+    let definition = parse(&text);
+    let respelled = "on hash language english score 1.0 filter \"@n > 1\" prefix 2 b: a: schema \
+                     v vector hnsw 8 dim 2 m 16 distance_metric l2 type float32 \
+                     n as n numeric g tag separator ,";
+    assert!(definition.is_equivalent(&parse(respelled)));
+    let changes = [
+        ("b:", "c:"),
+        ("@n>1", "@n>2"),
+        ("g TAG", "g TAG CASESENSITIVE"),
+        ("g TAG", "g TEXT"),
+        ("g TAG", "h AS g TAG"),
+        ("g TAG", "g TAG h TAG"),
+        ("DIM 2", "DIM 3"),
+        ("SCHEMA", "STOPWORDS 0 SCHEMA"),
+    ];
+    for (from, to) in changes {
+        assert!(!definition.is_equivalent(&parse(&text.replace(from, to))), "{to}");
+    }
+}
+
+/// Returns two shards that have the indexes `i` and `j`, and an alias of the first.
+fn fleet() -> [Server; 2] {
+    let lines = [OWN, "FT.CREATE j SCHEMA next TEXT", "FT.ALIASADD alias i"];
+    let mut servers = [server("a:1", 5, &lines), server("b:1", 5, &[])];
+    join(&mut servers);
+    servers
+}
+
+/// Regression: a drop on a copy of a shard must not follow that copy into the original's fleet.
+#[test]
+fn a_drop_applies_only_to_the_fleet_that_it_was_made_in() {
+    let [live, mut other] = fleet();
+    let mut copy = Server { address: "c:1", keys: 50, ..live.clone() };
+    copy.define("FT.DROPINDEX i", &["c:1"]);
+    let mut servers = [live.clone(), copy];
+    join(&mut servers);
+    assert!(servers.iter().all(|server| server.has_field("alias", "own")));
+
+    for names in [["a:1", "b:1"], ["first:1", "second:1"]] {
+        let mut servers = [live.clone(), other.clone()];
+        servers[1].define("FT.DROPINDEX i", &names);
+        join(&mut servers);
+        assert!(!servers[0].has_field("i", "own"), "with {names:?}");
+    }
+
+    other.define("FT.DROPINDEX i", &["a:1", "b:1", "c:1"]);
+    let third = Server { address: "c:1", ..other.clone() };
+    let mut after_failover = [Server { address: "d:1", ..live }, other, third];
+    join(&mut after_failover);
+    assert!(!after_failover[0].has_field("i", "own"));
+}
+
+#[test]
+fn an_alias_that_was_moved_elsewhere_is_disputed_until_it_is_updated() {
+    let [live, mut other] = fleet();
+    let mut copy = Server { address: "c:1", keys: 50, ..live.clone() };
+    copy.define("FT.ALIASUPDATE alias j", &["c:1"]);
+    let mut servers = [live.clone(), copy];
+    join(&mut servers);
+    assert!(servers[0].is_disputed("alias") && !servers[0].is_disputed("i"));
+    servers[0].define("FT.ALIASUPDATE alias i", &["a:1", "c:1"]);
+    join(&mut servers);
+    assert!(servers[1].has_field("alias", "own") && !servers[1].is_disputed("alias"));
+
+    other.define("FT.ALIASUPDATE alias j", &["a:1", "b:1"]);
+    let mut servers = [live, other];
+    join(&mut servers);
+    assert!(servers[0].has_field("alias", "next") && !servers[0].is_disputed("alias"));
+}
+
+#[test]
+fn an_alias_does_not_replace_an_index_of_its_name() {
+    let joiner = server("b:1", 50, &["FT.CREATE j SCHEMA foreign TEXT", "FT.ALIASADD i j"]);
+    let mut servers = [server("a:1", 5, &[OWN]), joiner];
+    join(&mut servers);
+    assert!(servers.iter().all(|server| server.has_field("i", "own") && server.is_disputed("i")));
+    servers[0].define("FT.DROPINDEX i", &["a:1", "b:1"]);
+    join(&mut servers);
+    assert!(servers[1].has_field("j", "foreign") && !servers[1].is_disputed("i"));
+}
