@@ -105,3 +105,14 @@ fn an_index_is_in_use_until_its_last_snapshot_is_freed() {
     drop(snapshot);
     assert!(index.is_unused());
 }
+
+/// Regression: long tags that differ only at their ends must not match each other.
+#[test]
+fn a_tag_is_compared_in_full() {
+    let start = "x".repeat(5000);
+    let mut fixture = Fixture::new("SCHEMA g TAG");
+    fixture.write(&["HSET", "a", "g", &format!("{start}one")]);
+    fixture.write(&["HSET", "b", "g", &format!("{start}two")]);
+    assert_eq!(fixture.run(&format!("FT.SEARCH i @g:{{{start}two}} NOCONTENT")), "1 b");
+    assert_eq!(fixture.run("FT.SEARCH i @g:{*one} NOCONTENT"), "1 a");
+}

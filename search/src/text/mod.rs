@@ -18,9 +18,6 @@ pub const STEM_PREFIX: u8 = b'+';
 /// Shorter words of a document are not stemmed.
 pub const STEMMED_BYTES_MIN: usize = 4;
 
-/// A longer tag is truncated, in documents and in queries.
-const TAG_BYTES_MAX: usize = 4096;
-
 /// The words that an index without STOPWORDS leaves out. They are sorted, for binary search.
 pub const DEFAULT_STOP_WORDS: [&str; 33] = [
     "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
@@ -86,7 +83,7 @@ pub fn normalized(word: &[u8]) -> Vec<u8> {
 
 /// Returns a tag in the form in which it is indexed.
 pub fn normalized_tag(tag: &[u8], is_case_sensitive: bool) -> Vec<u8> {
-    let tag = tag[..tag.len().min(TAG_BYTES_MAX)].to_vec();
+    let tag = tag.to_vec();
     if is_case_sensitive { tag } else { lower_case(tag) }
 }
 
