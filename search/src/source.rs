@@ -82,20 +82,21 @@ impl Source {
 
     /// Estimates how much of the value is new since the version that the index has, up to about
     /// `bytes_max`. Only a JSON document can tell that.
-    pub(crate) fn written_bytes(&self, bytes_max: usize) -> usize {
-        match &self.content {
-            Content::Json(document) => document.unshared_bytes(bytes_max),
-            _ => self.value_bytes(),
-        }
+    pub(crate) fn written_bytes(&self, bytes_max: usize) -> Option<usize> {
+        let Content::Json(document) = &self.content else { return None };
+        Some(document.unshared_bytes(bytes_max))
     }
 
     /// Returns an upper bound of how much of the value indexing reads. It visits no array.
-    pub(crate) fn indexed_bytes(&self, definition: &Definition) -> usize {
-        let Content::Json(document) = &self.content else { return self.value_bytes() };
+    pub(crate) fn indexed_bytes(&self, definition: &Definition, hasher: &Hasher) -> usize {
         let filtered = definition.filter.iter().flat_map(|filter| &filter.properties);
         let properties = filtered.chain(&definition.score_field).chain(&definition.language_field);
         let of_properties = properties.map(|name| definition.path_of(name));
         let paths = definition.fields.iter().map(|field| field.path.as_str()).chain(of_properties);
+        let Content::Json(document) = &self.content else {
+            let reader = Reader { source: self, hasher, now: i64::MIN };
+            return paths.filter_map(|name| reader.field(name, <[u8]>::len)).sum();
+        };
         let bytes_at = |path: &str| match document.select(enclosing_path(path)) {
             Ok(nodes) => nodes.iter().map(|node| node.memory_bytes()).sum(),
             Err(_) => self.value_bytes(),

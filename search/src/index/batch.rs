@@ -34,6 +34,8 @@ pub struct Batch {
     keys: HashMap<u64, QueuedKey>,
     /// The work to apply it, in bytes of text that take as long.
     pub work: usize,
+    /// The greatest part of `work` that one key has had.
+    pub largest_work: usize,
     /// Whether the contents are emptied first.
     pub is_reset: bool,
     /// Whether the vector fields are compacted afterwards.
@@ -61,14 +63,18 @@ struct QueuedKey {
 impl QueuedKey {
     /// Estimates the work for the key's latest `change`. If a long document counted as a whole, each
     /// append to it would fill the queue, and the next one would wait for a thread.
-    fn note(&mut self, Change { key, source }: &Change, definition: &Definition) {
+    fn note(&mut self, Change { key, source }: &Change, definition: &Definition, hasher: &Hasher) {
         self.work = CHANGE_WORK + key.len();
         let Some(source) = source else { return };
         let mut value_work = source.value_bytes().min(VALUE_WORK_MAX);
         if value_work > EXAMINED_BYTES_MIN {
-            self.written_bytes += source.written_bytes(value_work);
+            // Any part of a hash may be new, and the index then has to free its earlier version.
+            self.written_bytes = match source.written_bytes(value_work) {
+                Some(bytes) => self.written_bytes + bytes,
+                None => source.value_bytes() / FREED_BYTES_PER_WORK,
+            };
             if self.written_bytes < value_work {
-                let used_bytes = self.written_bytes + source.indexed_bytes(definition);
+                let used_bytes = self.written_bytes + source.indexed_bytes(definition, hasher);
                 value_work = used_bytes.clamp(EXAMINED_WORK_MIN, value_work);
             }
         }
@@ -93,8 +99,9 @@ impl Batch {
         let first = QueuedKey { position: self.changes.len(), work: 0, written_bytes: 0 };
         let mut queued = earlier.unwrap_or(first);
         self.work -= queued.work;
-        queued.note(&change, definition);
+        queued.note(&change, definition, hasher);
         self.work += queued.work;
+        self.largest_work = self.largest_work.max(queued.work);
         self.keys.insert(hash, queued);
         match earlier {
             Some(_) => self.changes[queued.position] = change,

@@ -97,8 +97,12 @@ impl Queue {
         self.publish();
     }
 
+    /// One large document does not fill the queue. Its further writes only replace it there, and
+    /// the writers of all other keys would wait for a thread after each of them.
     pub fn backlog(&self) -> Backlog {
-        self.pace.backlog(self.pending.work)
+        let Batch { work, largest_work, .. } = self.pending;
+        let of_others = self.pace.backlog(work.saturating_sub(largest_work));
+        self.pace.backlog(work).min(Backlog::Large).max(of_others)
     }
 
     /// Whether the last keys of a scan are not in the contents yet.
