@@ -70,7 +70,7 @@ impl Indexes {
                     _ if matches!(scope, Scope::Load) => {}
                     Some(definition) if definition.is_same(before) => continue,
                     Some(definition) if definition.extends(before) => {
-                        index.extend(definition);
+                        index.extend(definition, beginning);
                         result.extended.push(Arc::clone(index));
                         continue;
                     }
@@ -136,7 +136,7 @@ impl Indexes {
 }
 
 impl Blueprint {
-    /// With `skips_scan`, new indexes leave out the keys that already exist.
+    /// With `skips_scan`, new indexes and fields leave out the keys that already exist.
     pub fn of(catalog: Catalog, skips_scan: bool) -> Blueprint {
         let beginning = if skips_scan { Beginning::Empty } else { Beginning::Scan };
         Blueprint { catalog, beginning, scope: Scope::Any, ..Blueprint::default() }

@@ -268,3 +268,20 @@ fn errors_for_an_existing_index_or_bad_syntax_have_the_words_that_libraries_look
     let of_range = client.run("FT.SEARCH i \"@g:[1 2]\" DIALECT 2").error().to_lowercase();
     assert!(of_range.contains("syntax error"), "redis-om");
 }
+
+/// Regression: FT.ALTER with SKIPINITIALSCAN must not index the existing keys.
+#[test]
+fn a_new_field_can_leave_out_the_existing_keys() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    write(&mut client, 0..3);
+    run(&mut client, "FT.CREATE i PREFIX 1 d: SKIPINITIALSCAN SCHEMA t TEXT");
+    write(&mut client, 3..6);
+    assert_eq!(count(&mut client, "common"), 3);
+    run(&mut client, "FT.ALTER i SKIPINITIALSCAN SCHEMA ADD n NUMERIC");
+    write(&mut client, 6..8);
+    assert_eq!(count(&mut client, "common"), 5);
+    assert_eq!(count(&mut client, "@n:[0 9]"), 2);
+    run(&mut client, "FT.ALTER i SCHEMA ADD g TAG");
+    assert_eq!(count(&mut client, "@n:[0 9]"), 8);
+}

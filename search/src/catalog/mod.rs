@@ -78,7 +78,7 @@ pub struct Outcome {
     pub index: String,
     /// The reply, unless that is OK.
     pub count: Option<usize>,
-    /// Whether the new index leaves out the keys that already exist.
+    /// Whether the new index or field leaves out the keys that already exist.
     pub skips_scan: bool,
     /// The dropped index whose documents are to be deleted.
     pub deletes: Option<Arc<Definition>>,
@@ -214,7 +214,7 @@ impl Catalog {
             "CREATE" => outcome.skips_scan = self.create(words, origin)?,
             // Redis sends this with migrated slots, for an index that their target normally has.
             "RESTORE" if matches!(origin, Origin::Trusted) => return Err(INDEX_EXISTS),
-            "ALTER" => self.alter(words, origin)?,
+            "ALTER" => outcome.skips_scan = self.alter(words, origin)?,
             "DROP" | "DROPINDEX" => {
                 outcome.deletes = self.drop_index(words, name == "DROP", origin)?
             }
@@ -307,9 +307,10 @@ impl Catalog {
         Ok(())
     }
 
-    fn alter(&mut self, mut words: Words, origin: &Origin) -> Result<(), Error> {
+    /// Returns whether the new fields leave out the keys that already exist.
+    fn alter(&mut self, mut words: Words, origin: &Origin) -> Result<bool, Error> {
         let Entry { definition, synonyms } = self.accessible(&mut words, origin)?;
-        words.accept("SKIPINITIALSCAN");
+        let skips_scan = words.accept("SKIPINITIALSCAN");
         if !words.accept("SCHEMA") {
             return Err(invalid("ALTER must be followed by SCHEMA"));
         }
@@ -319,7 +320,8 @@ impl Catalog {
         if words.is_empty() {
             return Err(invalid("No fields provided"));
         }
-        self.define(definition.with_fields(words.rest())?, synonyms, origin)
+        self.define(definition.with_fields(words.rest())?, synonyms, origin)?;
+        Ok(skips_scan)
     }
 
     fn drop_index(

@@ -49,7 +49,7 @@ pub struct Index {
     uses: AtomicU64,
 }
 
-/// Which existing keys a new index gets.
+/// Which existing keys a new index or field gets.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Beginning {
     #[default]
@@ -163,13 +163,16 @@ impl Index {
         queue.scan.restart();
     }
 
-    /// Adds the further fields of `definition`, for which the keys are scanned again. The graphs
-    /// remain. All stripes must be locked.
-    pub(crate) fn extend(&self, definition: &Arc<Definition>) {
+    /// Adds the further fields of `definition`. The graphs remain. All stripes must be locked.
+    pub(crate) fn extend(&self, definition: &Arc<Definition>, beginning: Beginning) {
         let mut queue = lock(&self.queue);
         queue.definition = Arc::clone(definition);
         queue.pending.extension = Some(Arc::clone(definition));
-        queue.scan.restart_for_new_fields();
+        if beginning == Beginning::Scan {
+            queue.scan.restart_for_new_fields();
+        } else if queue.scan.is_done() {
+            queue.pending.scanned_fields_len = Some(definition.fields.len());
+        }
     }
 
     /// Adds the keys of `slots` by a scan.
