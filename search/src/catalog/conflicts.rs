@@ -153,7 +153,12 @@ impl Side<'_> {
 
 impl Disputes {
     /// Returns the sides whose items must be left out of the merge.
-    fn decide<'a>(&mut self, name: &str, claims: Vec<Claim<'a>>, shards: &[Shard]) -> Vec<Side<'a>> {
+    fn decide<'a>(
+        &mut self,
+        name: &str,
+        claims: Vec<Claim<'a>>,
+        shards: &[Shard],
+    ) -> Vec<Side<'a>> {
         let is_disputed = claims.iter().any(Claim::is_disputed_index);
         let mut sides = into_sides(claims, shards);
         if sides.len() < 2 {

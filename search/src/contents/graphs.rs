@@ -108,10 +108,22 @@ impl Contents {
 
     /// Frees the slots of removed vectors in the fields that have many.
     pub(crate) fn compact_vectors(&mut self) {
+        self.compact_vectors_if(VectorIndex::needs_compaction);
+    }
+
+    /// Returns a copy in which all vector fields are compacted. It shares no graph with the original,
+    /// so both can be changed. No graph may be being restored.
+    pub(crate) fn into_compacted(self: Arc<Self>) -> Contents {
+        let mut copy = Arc::unwrap_or_clone(self);
+        copy.compact_vectors_if(|_| true);
+        copy
+    }
+
+    fn compact_vectors_if(&mut self, is_due: fn(&VectorIndex) -> bool) {
         let _scope = Scope::data();
         for (field, index) in self.fields.iter_mut().enumerate() {
             if let ValueIndex::Vectors(vectors) = &mut index.values
-                && vectors.needs_compaction()
+                && is_due(vectors)
             {
                 for MovedNode { owner, from, to } in vectors.compact() {
                     self.documents.get_mut(owner).entries.replace(field, from, to);

@@ -191,6 +191,12 @@ impl Contents {
         Contents { removals, removal_counter: self.removal_counter(), ..empty }
     }
 
+    /// Continues the counts of `original`, whose documents this has got by fewer changes.
+    pub(crate) fn take_counts_of(&mut self, original: &Contents) {
+        self.removals = original.removals;
+        self.failures = original.failures.clone();
+    }
+
     /// Returns what all snapshots of an index share: its latest number of removals, including the
     /// queued ones.
     pub(crate) fn removal_counter(&self) -> Arc<AtomicU64> {

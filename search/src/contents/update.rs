@@ -17,6 +17,7 @@ use crate::source::{Reader, Source};
 use crate::value::Value;
 
 /// A key with its new value.
+#[derive(Clone)]
 pub struct Change {
     pub key: Box<[u8]>,
     /// `None` if the key is gone or has another type.

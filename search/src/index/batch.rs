@@ -38,7 +38,7 @@ pub struct Batch {
     pub largest_work: usize,
     /// Whether the contents are emptied first.
     pub is_reset: bool,
-    /// Whether the vector fields are compacted afterwards.
+    /// Whether a compaction of the vector fields is due or finished.
     pub compacts: bool,
     /// The definition after FT.ALTER, which the contents get first.
     pub extension: Option<Arc<Definition>>,
@@ -84,11 +84,12 @@ impl QueuedKey {
 
 impl Batch {
     pub fn is_empty(&self) -> bool {
-        self.changes.is_empty()
-            && !self.is_reset
-            && !self.compacts
-            && self.extension.is_none()
-            && self.scanned_fields_len.is_none()
+        self.changes.is_empty() && !self.compacts && self.has_only_documents()
+    }
+
+    /// Whether it neither empties the contents, nor adds or completes a field.
+    pub fn has_only_documents(&self) -> bool {
+        !self.is_reset && self.extension.is_none() && self.scanned_fields_len.is_none()
     }
 
     /// Returns whether it is the key's first change.

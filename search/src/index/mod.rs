@@ -9,6 +9,7 @@
 //! is only for fields that they do not use.
 
 mod batch;
+mod compaction;
 mod pace;
 mod queue;
 mod scan;
@@ -17,6 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use compaction::{CATCH_UP_ROUNDS_MAX, Compaction, IN_PLACE_DOCUMENTS_MAX};
 pub use pace::Backlog;
 use queue::Queue;
 pub use queue::{MemoryGauge, Progress};
@@ -324,8 +326,16 @@ impl Index {
         clock: fn() -> u64,
     ) -> Arc<Contents> {
         let mut batch = queue.begin_batch();
+        let ended = queue.pass_to_compaction(&batch, &self.hasher);
+        // A graph cannot be copied while a scan restores it.
+        let may_copy = !queue.is_scanning_or_ending();
         drop(queue);
         let mut locked = lock(&self.contents);
+        if let Some(compaction) = ended
+            && batch.has_only_documents()
+        {
+            compaction.install(&mut locked, threads);
+        }
         if batch.is_reset {
             *locked = Arc::new(locked.emptied());
         }
@@ -340,15 +350,53 @@ impl Index {
             contents.note_built(fields_len);
             contents.end_restore();
         }
-        if batch.compacts {
+        let is_large = contents.all.len() as usize > IN_PLACE_DOCUMENTS_MAX;
+        let is_due = batch.compacts && contents.needs_compaction();
+        let compacts_apart = is_due && is_large && may_copy;
+        if is_due && !compacts_apart {
             contents.compact_vectors();
         }
         drop(locked);
         drop(batch);
         let mut queue = lock(&self.queue);
         let contents = Arc::clone(&lock(&self.contents));
+        if compacts_apart && !queue.is_retired() {
+            queue.compaction = Some(Compaction::new(queue.taken, Arc::clone(&contents)));
+        }
         queue.end_batch(&contents, elapsed_us);
         contents
+    }
+
+    /// Whether [`Index::compact`] has something to do.
+    pub fn is_compaction_due(&self) -> bool {
+        lock(&self.queue).compaction.as_ref().is_some_and(Compaction::is_due)
+    }
+
+    /// Compacts a copy of the contents, if that is due. It takes long, so it needs a thread besides
+    /// the one that calls [`Index::work`].
+    pub fn compact(&self) {
+        let mut queue = lock(&self.queue);
+        let Some(compaction) = &mut queue.compaction else { return };
+        let Some(original) = compaction.begin() else { return };
+        let id = compaction.id;
+        drop(queue);
+        let mut copy = original.into_compacted();
+        for round in 0.. {
+            let mut queue = lock(&self.queue);
+            let Some(compaction) = queue.compaction.as_mut().filter(|current| current.id == id)
+            else {
+                return;
+            };
+            let missed =
+                if round < CATCH_UP_ROUNDS_MAX { compaction.take_missed() } else { Vec::new() };
+            if missed.is_empty() {
+                compaction.finish(copy);
+                queue.pending.compacts = true;
+                return;
+            }
+            drop(queue);
+            copy.apply(missed, 1);
+        }
     }
 
     /// Returns the contents without catching up. While a batch is applied, it returns `None`, and

@@ -9,6 +9,7 @@ use ringfort_core::signal::Signal;
 use ringfort_store::Hasher;
 
 use super::batch::Batch;
+use super::compaction::Compaction;
 use super::pace::{Backlog, Pace};
 use super::scan::Scan;
 use crate::contents::snapshot::ALL_REMOVED;
@@ -46,6 +47,7 @@ pub struct Queue {
     pub taken: u64,
     in_progress: Option<InProgress>,
     pub scan: Scan,
+    pub compaction: Option<Compaction>,
     pace: Pace,
     /// Whether the index has been dropped. It then has no work, and no task waits for it.
     is_retired: bool,
@@ -70,6 +72,7 @@ impl Queue {
             taken: 0,
             in_progress: None,
             scan: Scan::default(),
+            compaction: None,
             pace: Pace::default(),
             is_retired: false,
             waiters: Vec::new(),
@@ -92,6 +95,7 @@ impl Queue {
 
     pub fn retire(&mut self) {
         self.is_retired = true;
+        self.compaction = None;
         self.emptied.raise();
         self.wake();
         self.publish();
@@ -176,6 +180,17 @@ impl Queue {
         batch
     }
 
+    /// Tells a compaction of the `batch` that has begun. Returns the compaction if it has ended:
+    /// because it is finished, or because the batch changes more than documents.
+    pub fn pass_to_compaction(&mut self, batch: &Batch, hasher: &Hasher) -> Option<Compaction> {
+        let compaction = self.compaction.as_mut()?;
+        if compaction.is_finished() || !batch.has_only_documents() {
+            return self.compaction.take();
+        }
+        compaction.record(&batch.changes, &self.definition, hasher);
+        None
+    }
+
     /// Hands the `contents` after the batch to the queries that wait for it.
     pub fn end_batch(&mut self, contents: &Arc<Contents>, elapsed_us: u64) {
         let batch = self.in_progress.take().expect("a batch has begun");
@@ -191,8 +206,9 @@ impl Queue {
 
     pub fn note_contents(&mut self, contents: &Contents) {
         self.statistics = contents.statistics();
-        self.has_graph_work = contents.has_graph_work();
-        self.pending.compacts |= contents.needs_compaction();
+        let is_compacting = self.compaction.is_some();
+        self.has_graph_work = !is_compacting && contents.has_graph_work();
+        self.pending.compacts |= !is_compacting && contents.needs_compaction();
         self.publish();
     }
 

@@ -133,7 +133,9 @@ impl Fleet {
                     *own = given;
                 }
             }
-            Payload::Change { command, seed, .. } if installation.accepts_change(own.stamp(), true) => {
+            Payload::Change { command, seed, .. }
+                if installation.accepts_change(own.stamp(), true) =>
+            {
                 own.change(command, &Origin::Trusted).unwrap();
                 // As on a replica.
                 let record = share_record::command(seed);

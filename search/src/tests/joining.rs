@@ -74,7 +74,10 @@ fn only_the_name_with_two_definitions_is_disputed_and_each_shard_keeps_its_own()
     assert!(servers[0].has_field("i", "own"));
     assert!(servers[1].has_field("i", "foreign"));
     for server in &servers {
-        assert_eq!(["i", "alias", "other"].map(|name| server.is_disputed(name)), [true, true, false]);
+        assert_eq!(
+            ["i", "alias", "other"].map(|name| server.is_disputed(name)),
+            [true, true, false]
+        );
     }
 
     let mut without_joiner = [servers[0].clone()];

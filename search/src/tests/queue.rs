@@ -1,7 +1,7 @@
 //! How the changes of documents fill an index's queue.
 
 use super::*;
-use crate::index::{Backlog, Beginning, Index};
+use crate::index::{Backlog, Beginning, CatchUp, Index};
 
 /// Returns the queue's level after `line` has changed a document of 200 KB that the index has.
 fn backlog_after(path: &str, line: &str) -> Backlog {
@@ -50,4 +50,38 @@ fn the_other_fields_of_a_hash_count_little() {
         let change = fixture.change(&["HSET", "k", field, &"x".repeat(80_000)]);
         assert_eq!(empty_index(&fixture).push(vec![change], 0, |_| false), expected, "{field}");
     }
+}
+
+/// Regression: queries and writes must continue while a large vector field is compacted.
+#[test]
+fn a_large_vector_field_is_compacted_beside_its_batches() {
+    const DOCUMENTS: usize = 30_000;
+    const REMOVED: usize = 10_000;
+    let mut fixture = Fixture::new("SCHEMA v VECTOR FLAT 6 TYPE UINT8 DIM 4 DISTANCE_METRIC L2");
+    let index = empty_index(&fixture);
+    let source = fixture.change(&["HSET", "k", "v", "aaaa"]).source;
+    let apply = |keys: std::ops::Range<usize>, source: &Option<Source>| {
+        let change = |key: usize| Change {
+            key: key.to_string().into_bytes().into(),
+            source: source.clone(),
+        };
+        index.push(keys.map(change).collect(), 0, |_| true);
+        while index.work(1, || 0) {}
+        CatchUp::default().attempt(&index).ok().expect("a query need not wait")
+    };
+    let vector_bytes = apply(0..DOCUMENTS, &source).statistics().vector_bytes;
+    apply(0..REMOVED, &None);
+    assert!(index.is_compaction_due());
+
+    // The copy has missed these documents.
+    assert_eq!(apply(0..5, &source).statistics().documents, DOCUMENTS - REMOVED + 5);
+    index.compact();
+    let other = fixture.change(&["HSET", "k", "v", "zzzz"]).source;
+    fixture.contents = apply(DOCUMENTS - 1..DOCUMENTS, &other);
+    let statistics = fixture.contents.statistics();
+    assert_eq!(statistics.documents, DOCUMENTS - REMOVED + 5);
+    assert_eq!(statistics.removals, REMOVED as u64 + 1);
+    assert!(statistics.vector_bytes < vector_bytes * 3 / 4, "{}", statistics.vector_bytes);
+    let nearest = fixture.run(r#"FT.SEARCH i "*=>[KNN 1 @v $q]" NOCONTENT PARAMS 2 q zzzz"#);
+    assert_eq!(nearest, format!("1 {}", DOCUMENTS - 1));
 }

@@ -150,3 +150,24 @@ pub fn start_indexer(worker: &mut Worker) {
         }
     });
 }
+
+/// Starts a thread for the indexes whose compaction is due, unless this worker has one.
+pub fn start_compactor(worker: &mut Worker) {
+    let search = &mut worker.node_mut().search;
+    let due = search.indexes.iter().filter(|index| index.is_compaction_due());
+    let due: Vec<_> = due.cloned().collect();
+    if search.has_compactor || due.is_empty() {
+        return;
+    }
+    search.has_compactor = true;
+    let handle = worker.server().handle();
+    worker.server_mut().spawn(async move {
+        let work = move || {
+            due.iter().for_each(|index| index.compact());
+            epoch::collect();
+        };
+        // If no thread could be started, the periodic work tries again.
+        let _ = blocking(&handle, work).await;
+        handle.borrow_mut().node_mut().search.has_compactor = false;
+    });
+}

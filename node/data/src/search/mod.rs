@@ -52,6 +52,7 @@ pub struct WorkerSearch {
     /// Whether the transaction that has replaced `indexes` may still be running.
     is_unsettled: bool,
     has_indexer: bool,
+    has_compactor: bool,
     spreading: cluster::Spreading,
 }
 
@@ -160,6 +161,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
         indexes.iter().for_each(|index| index.wake());
         // An index that has caught up must not count again when a later scan begins.
         restoring_indexes(worker);
+        feed::start_compactor(worker);
         memory::close_large_cursors(worker);
         // A node without slots may lack the catalog of the shards that it has asked.
         let has_catalog = cluster::owns_slots(worker);
