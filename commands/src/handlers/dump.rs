@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 
-use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::maintenance::eviction;
@@ -82,9 +81,9 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     // A short payload can expand to many elements.
     cost::check(payload.len(), 8 * NS_PER_BYTE)?;
     // Compression can hide 88 times the payload's size, which must be refused before it exists.
-    let old_bytes = keys.peek(&key).map_or(0, |entry| entry.memory_bytes());
+    let replacement = super::Replacement::of(keys, &key);
     let expanded_bytes = Cell::new(0usize);
-    let reserve = || growth::reserve(expanded_bytes.get().saturating_sub(old_bytes));
+    let reserve = || replacement.reserve(expanded_bytes.get());
     let may_expand = |bytes| {
         expanded_bytes.set(expanded_bytes.get() + bytes);
         reserve().is_ok()
@@ -98,7 +97,7 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
         StoredValue::Collection(collection) => collection.memory_bytes(),
     };
     // The payload counts already, as the client's input.
-    super::reserve_replacement(keys, &key, value_bytes.saturating_sub(payload.len()))?;
+    replacement.reserve(value_bytes.saturating_sub(payload.len()))?;
 
     let old = keys.before_replacement(&key);
     let replaced = options.replace && keys.remove(&key);

@@ -186,8 +186,23 @@ fn check_resize(keys: &mut Keys, key: &Key, len: usize, given_bytes: usize) -> C
 
 /// Reserves the [`growth`] of a write that leaves a value of `bytes` at `key`.
 fn reserve_replacement(keys: &mut Keys, key: &Key, bytes: usize) -> CommandResult {
-    let old_bytes = keys.peek(key).map_or(0, |entry| entry.memory_bytes());
-    growth::reserve(bytes.saturating_sub(old_bytes))
+    Replacement::of(keys, key).reserve(bytes)
+}
+
+/// Does [`reserve_replacement`] repeatedly, for a value whose size shows only as it is built.
+struct Replacement {
+    old_bytes: usize,
+}
+
+impl Replacement {
+    fn of(keys: &mut Keys, key: &Key) -> Replacement {
+        Replacement { old_bytes: keys.peek(key).map_or(0, |entry| entry.memory_bytes()) }
+    }
+
+    /// Raises the reservation to what a new value of `bytes` adds.
+    fn reserve(&self, bytes: usize) -> CommandResult {
+        growth::reserve(bytes.saturating_sub(self.old_bytes))
+    }
 }
 
 /// Ends a command such as SREM, whose edit has returned the number of elements that it removed:

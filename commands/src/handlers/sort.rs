@@ -12,7 +12,6 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use ringfort_collections::listpack::Element;
-use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
@@ -466,7 +465,7 @@ fn store(
 ) -> Result<usize, Error> {
     let gets = if gets.is_empty() { &[Pattern::Element] } else { gets };
     let key = keys.key(destination);
-    let old_bytes = keys.peek(&key).map_or(0, |entry| entry.memory_bytes());
+    let replacement = super::Replacement::of(keys, &key);
     let mut lookup = Lookup::new(keys);
     let mut elements = Vec::with_capacity(sorted.len() * gets.len());
     let mut bytes = 0;
@@ -475,7 +474,7 @@ fn store(
             // A missing value is stored as an empty string.
             let value = lookup.value(get, element).map_or(Vec::new(), Element::to_vec);
             bytes += value.len() + 2;
-            growth::reserve(bytes.saturating_sub(old_bytes))?;
+            replacement.reserve(bytes)?;
             elements.push(value);
         }
     }
