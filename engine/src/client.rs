@@ -150,7 +150,7 @@ impl<N: Node> Client<N> {
             caller: self.caller,
             client: self.id,
             now: self.now,
-            is_first_write: false,
+            must_run: false,
         }
     }
 

@@ -31,8 +31,9 @@ pub struct Context {
     pub client: u64,
     /// The time that the command runs with, in milliseconds since the Unix epoch.
     pub now: i64,
-    /// Whether it is a script's first write, whose failure leaves nothing half done.
-    pub is_first_write: bool,
+    /// Whether it must not be refused for its size, because that would leave its transaction or
+    /// script half done.
+    pub must_run: bool,
 }
 
 /// How the attempt to run a command has ended. Unless it is done, it has no reply and is not counted.
@@ -49,14 +50,7 @@ impl Context {
     /// Returns the context of a command that the node runs itself, with its primary's privileges.
     pub fn of_node(database: usize, now: i64) -> Context {
         let caller = Caller { is_primary: true, ..Caller::default() };
-        Context {
-            database,
-            protocol: Protocol::Resp2,
-            caller,
-            client: 0,
-            now,
-            is_first_write: false,
-        }
+        Context { database, protocol: Protocol::Resp2, caller, client: 0, now, must_run: false }
     }
 
     /// Marks the context as that of a command whose reply goes to a script; see
@@ -84,7 +78,7 @@ impl<N: Node> Worker<N> {
             caller: connection.session().caller,
             client: connection.id(),
             now: self.server().now().wall_ms,
-            is_first_write: false,
+            must_run: false,
         }
     }
 
@@ -273,7 +267,7 @@ impl<N: Node> Worker<N> {
         let KeyspaceStats { keyspace_hits, keyspace_misses, .. } = self.keyspace().stats;
         let notify = self.keyspace().settings.notify;
         self.keyspace_mut().settings.notify.remove(EventClasses::KEY_MISS);
-        let limit = self.growth_limit(&admitted.context, self.is_inside());
+        let limit = self.growth_limit(&admitted.context);
         let (attempted, _) = limit.apply(|| self.attempt_in_memory(admitted, out, reports));
         let keyspace = self.keyspace_mut();
         keyspace.settings.notify = notify;

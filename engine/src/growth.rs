@@ -20,12 +20,11 @@ pub enum RoomToGrow {
 }
 
 impl<N: Node> Worker<N> {
-    /// Returns the limit on what a command adds at once. There is none for one that `is_admitted` as
-    /// part of a transaction or of a script that has written, which must run to its end.
-    pub(crate) fn growth_limit(&self, context: &Context, is_admitted: bool) -> GrowthLimit {
+    /// Returns the limit on what a command adds at once.
+    pub(crate) fn growth_limit(&self, context: &Context) -> GrowthLimit {
         let account = &self.shared().growth;
         let maxmemory = self.settings().maxmemory;
-        let must_run = context.caller.is_primary || is_admitted && !context.is_first_write;
+        let must_run = context.caller.is_primary || context.must_run;
         if maxmemory == 0 || must_run || self.leaves_memory_to_primary() {
             return GrowthLimit::new(account, usize::MAX);
         }

@@ -98,7 +98,7 @@ pub fn start<N: Node>(
     let command = OwnedCommand::from(command);
     worker.start_task(index, connection, move |client| async move {
         let mut unit = Unit::new(&client, locks);
-        let reply = run_as_job(&mut unit, command.get(), context, None, false).await;
+        let reply = run_in_unit(&mut unit, command.get(), context, None).await;
         client.note_write();
         unit.commit();
         client.uncommitted_error().unwrap_or(reply)
@@ -129,7 +129,7 @@ fn start_read<N: Node>(
     worker.server_mut().feed_monitors(connection, &command);
     connection.hold_invalidations();
     connection.hold_pushes();
-    let job = worker.begin_job(&command, context, false);
+    let job = worker.begin_job(&command, context);
     let command = OwnedCommand::from(command);
     // A reply that exceeds a hard limit must not be sent even in part.
     let is_streamed = worker.server().settings().reply_bytes_max(connection) == usize::MAX;
@@ -148,18 +148,7 @@ pub async fn run_in_unit<N: Node>(
     unit: &mut Unit<N>,
     command: Command<'_>,
     context: Context,
-    reports: Option<&mut Reports>,
-) -> Vec<u8> {
-    run_as_job(unit, command, context, reports, true).await
-}
-
-/// A command that `is_admitted` with its transaction or script is not refused for its size.
-async fn run_as_job<N: Node>(
-    unit: &mut Unit<N>,
-    command: Command<'_>,
-    context: Context,
     mut reports: Option<&mut Reports>,
-    is_admitted: bool,
 ) -> Vec<u8> {
     let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
     let admitted = Permit::OF_NODE.admit(command, handler, context);
@@ -183,7 +172,7 @@ async fn run_as_job<N: Node>(
     }
     let (job, taken_entries) = unit.with(|worker| {
         let before = thread_dataset_bytes();
-        let job = worker.begin_job(&command, context, is_admitted);
+        let job = worker.begin_job(&command, context);
         // The entries that the job takes out of the databases still count.
         let taken_entries = DatasetCharge::new(before - thread_dataset_bytes());
         worker.release_loaded(loaded, &context);
@@ -212,10 +201,10 @@ impl<N: Node> Worker<N> {
         (bytes > UNRESERVED_BYTES_MAX).then_some(WorkingMemory { bytes, limit_bytes })
     }
 
-    fn begin_job(&mut self, command: &Command, context: Context, is_admitted: bool) -> LimitedJob {
+    fn begin_job(&mut self, command: &Command, context: Context) -> LimitedJob {
         self.stats_mut().long_commands += 1;
         self.remember_keys(command, &context, None);
-        let limit = self.growth_limit(&context, is_admitted);
+        let limit = self.growth_limit(&context);
         (Job::new(context.keys(self.keyspace_mut(), None), (*command).into()), limit)
     }
 

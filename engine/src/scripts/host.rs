@@ -410,7 +410,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 self.progress.later_slots.extend(slots);
             }
         }
-        self.progress.context.is_first_write = writes && self.progress.may_fail_for_size();
+        self.progress.context.must_run = !writes || !self.progress.may_fail_for_size();
         if writes {
             self.progress.has_written = true;
             self.progress.done = Progress::Written;

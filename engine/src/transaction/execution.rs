@@ -366,8 +366,12 @@ impl Execution {
             connection.reply().array(self.queue.len());
         }
         while self.next < self.queue.len() {
-            let context =
-                Context { now: self.now, client: self.client, ..worker.context_of(connection) };
+            let context = Context {
+                now: self.now,
+                client: self.client,
+                must_run: true,
+                ..worker.context_of(connection)
+            };
             let has_run = self.run_next(worker, index, connection, context);
             if self.room_bytes.is_none_or(|room| connection.reply_buffer().len() - start > room) {
                 self.discard_reply(worker, context);

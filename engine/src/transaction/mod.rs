@@ -25,6 +25,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::client::Client;
 use crate::conflicts::Progress;
+use crate::execute::Context;
 use crate::locks::{TaskGuard, all_stripes, any_own_stripe, lock_all, stripes_of_keys};
 use crate::node::Node;
 use crate::unit::{Locks, Unit};
@@ -429,7 +430,8 @@ async fn run_in_task<N: Node>(
     let client = unit.client.clone();
     let answer = match command.spec.handler {
         Handler::Keys(_) => {
-            long_commands::run_in_unit(&mut unit, command.get(), client.context(), None).await
+            let context = Context { must_run: true, ..client.context() };
+            long_commands::run_in_unit(&mut unit, command.get(), context, None).await
         }
         Handler::Script(which) => {
             let is_out_of_memory = execution.contents.is_out_of_memory;
