@@ -47,7 +47,8 @@ fn timeout_position(command: &Command) -> Option<usize> {
             _ => args.len() - 1,
         });
     }
-    let (mut at, mut position) = (1, None);
+    let mut at = 1;
+    let mut position = None;
     while at + 1 < args.len() && !args.is(at, "streams") {
         if args.is(at, "block") {
             position = Some(at + 1);

@@ -56,7 +56,8 @@ fn range(range: &Value, asked: &Address) -> Option<SlotRange> {
         return None;
     };
     let slot = |number: i64| u16::try_from(number).ok().filter(|slot| usize::from(*slot) < SLOTS);
-    let (first, last) = (slot(*first)?, slot(*last)?);
+    let first = slot(*first)?;
+    let last = slot(*last)?;
     let replicas = replicas.iter().map(|node| address(node, asked)).collect::<Option<_>>()?;
     (first <= last).then_some(SlotRange {
         first,

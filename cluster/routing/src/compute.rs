@@ -38,7 +38,9 @@ impl Copies {
         protocol: Protocol,
     ) -> Result<Result<Vec<u8>, Wait>, Error> {
         let Handler::Keys(handler) = command.spec.handler else { unreachable!("no data command") };
-        let (keyspace, caller, mut reply) = (&mut self.keyspace, Caller::default(), Vec::new());
+        let keyspace = &mut self.keyspace;
+        let caller = Caller::default();
+        let mut reply = Vec::new();
         let keys = Keys { keyspace, database: 0, now: self.now_ms, caller, first: None };
         let mut cx = Cx::new(keys, Reply::new(&mut reply, protocol));
         handler(&mut cx, &command.args)?;
@@ -63,7 +65,8 @@ mod tests {
 
     #[test]
     fn commands_run_on_dumped_values() {
-        let (mut node, mut proxy) = (copies(), copies());
+        let mut node = copies();
+        let mut proxy = copies();
         for (key, line) in [("a", "SADD a 1 2"), ("b", "ZADD b 5 2"), ("c", "SET c 1")] {
             run(&mut node, line).unwrap().unwrap();
             let dumped = run(&mut node, &format!("DUMP {key}")).unwrap().unwrap();

@@ -93,7 +93,8 @@ mod tests {
             ("BLMPOP 0 2 a b LEFT COUNT 3", "lmpop 1 b LEFT COUNT 3", "*2.:1.:2.", "*2.:1.:2."),
             ("ZMPOP 2 a b MAX", "zmpop 1 b MAX", "-NO.", "-NO."),
         ] {
-            let (line, bytes) = (args(line), |text: &str| text.replace('.', "\r\n").into_bytes());
+            let line = args(line);
+            let bytes = |text: &str| text.replace('.', "\r\n").into_bytes();
             let command = Command::of(line.args()).unwrap();
             assert_eq!(pop(&command, b"b"), encoded(args(attempt).args().iter()));
             assert_eq!(popped(&command, b"b", &bytes(reply)), bytes(whole));

@@ -59,15 +59,18 @@ impl Cursor {
 
     /// Decodes a nonzero cursor. One from a different number of nodes fails the check.
     pub fn decode(number: u64, nodes: usize) -> Cursor {
-        let (rest, node) = ((number - 1) / nodes as u64, ((number - 1) % nodes as u64) as usize);
-        let (position, checksum) = (rest / 2 / checksums(nodes), rest / 2 % checksums(nodes));
+        let rest = (number - 1) / nodes as u64;
+        let node = ((number - 1) % nodes as u64) as usize;
+        let position = rest / 2 / checksums(nodes);
+        let checksum = rest / 2 % checksums(nodes);
         Cursor { node, position, nodes, is_second_pass: rest % 2 == 1, checksum }
     }
 
     /// Returns `None` if the node's cursor is too large.
     pub fn encode(self) -> Option<u64> {
         let mut number = self.position;
-        let (pass, nodes) = (self.is_second_pass.into(), self.nodes as u64);
+        let pass = self.is_second_pass.into();
+        let nodes = self.nodes as u64;
         for (digit, base) in
             [(self.checksum, checksums(self.nodes)), (pass, 2), (self.node as u64, nodes)]
         {
@@ -222,7 +225,8 @@ mod tests {
         }
 
         fn disturb(&mut self, random: &mut Random) {
-            let ((source, target), key) = (self.migration, random.index(KEYS as usize));
+            let (source, target) = self.migration;
+            let key = random.index(KEYS as usize);
             match random.index(200) {
                 0 => self.processes[random.index(3)].push('+'),
                 1 if self.layout.has_open_slots => {
@@ -252,7 +256,8 @@ mod tests {
                 layout: Layout::default(),
                 migration: (0, 0),
             };
-            let (mut found, mut calls) = (BTreeSet::new(), 0);
+            let mut found = BTreeSet::new();
+            let mut calls = 0;
             let mut next = Some(Cursor::first(&model.layout, &model.processes));
             while let Some(number) = next.map(|it| it.encode().unwrap()) {
                 let mut cursor = Cursor::decode(number, 3);

@@ -71,7 +71,8 @@ impl Redis {
         let mut bytes = b"TIME\r\n".to_vec();
         write_command(&mut bytes, command.iter().map(Vec::as_slice));
         self.stream.write_all(&bytes).expect("redis-server accepts commands");
-        let (mut buffer, mut replies) = ([0; 1 << 16], Vec::new());
+        let mut buffer = [0; 1 << 16];
+        let mut replies = Vec::new();
         loop {
             let length = self.stream.read(&mut buffer).expect("it answers");
             assert!(length > 0, "redis-server has exited");
@@ -106,7 +107,8 @@ fn any_epoch(random: &mut Random) -> Epoch {
 
 fn any_record(random: &mut Random) -> SlotRecord {
     let mut group = || Group::new(random.below(3) as u16).expect("a valid group number");
-    let (from, to) = (group(), group());
+    let from = group();
+    let to = group();
     let place = match random.below(5) {
         0 => Location::At(from),
         1 => Location::Between { stage: MoveStage::Leaving, from, to },

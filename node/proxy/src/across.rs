@@ -73,7 +73,8 @@ impl Proxy {
     pub(super) fn run_across(&mut self, command: OwnedCommand, kind: UpstreamKind, origin: Origin) {
         let is_computed = support::of(command.spec) == Support::Computed;
         let kind = UpstreamKind { reads_copies: kind.reads_copies && is_computed, ..kind };
-        let (worker, began_us) = (self.server.handle(), self.server.now().mono_us);
+        let worker = self.server.handle();
+        let began_us = self.server.now().mono_us;
         let task = Task { worker, command, kind, origin, began_us };
         self.server.spawn(async move {
             let reply = if is_computed { task.compute().await } else { task.try_keys().await };
@@ -208,7 +209,8 @@ impl Task {
         let Fetched { values, reservation: _reservation } = self.fetch().await?;
         let is_small = values.iter().map(|it| it.1.len()).sum::<usize>() <= INLINE_BYTES_MAX
             && self.command.spec.name != "lcs";
-        let (command, protocol) = (self.command.clone(), self.kind.protocol);
+        let command = self.command.clone();
+        let protocol = self.kind.protocol;
         let hasher = self.worker.borrow().shared.hasher.clone();
         let now_ms = self.worker.borrow().server.now().wall_ms;
         let run = move || {
@@ -225,7 +227,8 @@ impl Task {
     }
 
     async fn try_keys(&self) -> Result<Vec<u8>, Error> {
-        let (command, now) = (self.command.get(), self.worker.borrow().server.now());
+        let command = self.command.get();
+        let now = self.worker.borrow().server.now();
         // A run without keys checks the arguments, and tells how long the command blocks.
         let hasher = self.worker.borrow().shared.hasher.clone();
         let deadline_us =
@@ -276,7 +279,8 @@ impl Task {
             proxy.close_connection(index);
             return Err(Error::UNBLOCKED);
         }
-        let (sender, database) = (Sender::Client(client.id()), client.session().database);
+        let sender = Sender::Client(client.id());
+        let database = client.session().database;
         if let Some(user) = client.session().restricted_user().cloned() {
             proxy.server.enforce(
                 sender,
@@ -292,7 +296,8 @@ impl Task {
     async fn pop(&self, has_blocked: bool) -> Result<Option<Vec<u8>>, Error> {
         let command = self.command.get();
         for key in command.keys() {
-            let (taker, pop) = (self.check_client()?, per_key::pop(&command, key));
+            let taker = self.check_client()?;
+            let pop = per_key::pop(&command, key);
             let answer = self.worker.borrow_mut().request(self.kind, key, pop, Some(taker));
             let reply = reply_of(answer).await;
             if has_found(&reply, has_blocked) {
@@ -304,7 +309,8 @@ impl Task {
 
     /// Returns each stream with the command that reads it. `$` becomes its last ID.
     async fn stream_reads(&self) -> Result<Vec<(&[u8], Vec<u8>)>, Error> {
-        let (command, mut reads) = (self.command.get(), Vec::new());
+        let command = self.command.get();
+        let mut reads = Vec::new();
         for (key, id) in per_key::streams(&command) {
             let mut id = id.to_vec();
             if id == b"$" {
@@ -338,9 +344,11 @@ impl Task {
     ) -> Result<bool, Error> {
         let client = self.check_client()?;
         let blocked = Block::begin(&self.worker, client, deadline_us)?;
-        let (call, database) = (blocked.call, self.kind.database);
+        let call = blocked.call;
+        let database = self.kind.database;
         for (key, command) in probes {
-            let (proxy, probe) = (&mut *self.worker.borrow_mut(), (database, command.clone()));
+            let proxy = &mut *self.worker.borrow_mut();
+            let probe = (database, command.clone());
             if !proxy.across.probes.contains_key(&probe) {
                 let task = run_probe(self.worker.clone(), self.kind, key.to_vec(), probe.clone());
                 proxy.server.spawn(task);
@@ -405,7 +413,8 @@ impl Block {
 
     pub async fn end(self) -> Result<BlockEnd, Error> {
         let is_woken = self.answer.await.is_some();
-        let (proxy, (index, generation)) = (&mut *self.worker.borrow_mut(), self.client);
+        let proxy = &mut *self.worker.borrow_mut();
+        let (index, generation) = self.client;
         let client = proxy.server.connection_of(index, generation).ok_or(Error::UNBLOCKED)?;
         let _ = client.end_blocking();
         match client.take_unblocked() {

@@ -59,7 +59,9 @@ impl Gathers {
 /// Parses `bytes`, RESP commands that the proxy itself encoded, and calls `work` for each known
 /// command.
 pub fn each_command(bytes: &[u8], mut work: impl FnMut(Command)) {
-    let (mut parser, mut batch, mut at) = (Parser::default(), Batch::default(), 0);
+    let mut parser = Parser::default();
+    let mut batch = Batch::default();
+    let mut at = 0;
     while at < bytes.len() {
         batch.clear();
         let (used, _) = parser.parse(&bytes[at..], &Limits::NONE, 64, &mut batch);
@@ -152,8 +154,8 @@ impl Proxy {
                 };
                 let (pending, output) = client.pending_replies_and_output();
                 pending.settle(sequence, reply, output);
-                let (goes_on, is_done) =
-                    (end_wait_if_over(client), client.pending_replies().outstanding() == 0);
+                let goes_on = end_wait_if_over(client);
+                let is_done = client.pending_replies().outstanding() == 0;
                 if is_done && !self.held.is_empty() {
                     self.held.remove(&index);
                 }

@@ -65,7 +65,8 @@ pub async fn count(client: &Client, which: NodeCommand, args: &Args<'_>) -> Resu
         NodeCommand::PubsubNumsub => SubscriptionKind::Channel,
         _ => SubscriptionKind::ShardChannel,
     };
-    let (shared, nodes) = (Arc::clone(&client.worker.borrow().shared), primaries(client)?);
+    let shared = Arc::clone(&client.worker.borrow().shared);
+    let nodes = primaries(client)?;
     let words: Vec<&[u8]> = args.iter().collect();
     let of_name = |name: &&[u8]| -> Vec<Correction> {
         let audience = lock(&shared.audience);

@@ -105,8 +105,10 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
     let mut seeds = Vec::new();
     // Nutcracker's default hash would put most keys of a common pattern on one server.
     let mut options = RingOptions { hash: HashFunction::Murmur, ..RingOptions::default() };
-    let (mut servers, mut ejects) = (Vec::new(), false);
-    let (mut groups, mut sentinels) = (Vec::<GroupLine>::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut ejects = false;
+    let mut groups = Vec::<GroupLine>::new();
+    let mut sentinels = Vec::new();
     let mut backends = Backends {
         kind: BackendTopology::Cluster(Vec::new()),
         user: None,
@@ -244,7 +246,8 @@ fn group(number: &str, primary: &[u8], slots: &[&str]) -> Result<GroupLine, Stri
     };
     let range = |text: &&str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let (first, last) = (first.parse::<u16>().ok()?, last.parse::<u16>().ok()?);
+        let first = first.parse::<u16>().ok()?;
+        let last = last.parse::<u16>().ok()?;
         (first <= last && last < SLOTS).then_some(first..=last)
     };
     let slots = slots.iter().map(|text| {
@@ -260,9 +263,11 @@ fn share_slots(groups: &mut [GroupLine]) {
     if groups.iter().any(|group| !group.slots.is_empty()) {
         return;
     }
-    let (count, all) = (groups.len(), usize::from(SLOTS));
+    let count = groups.len();
+    let all = usize::from(SLOTS);
     for (number, group) in groups.iter_mut().enumerate() {
-        let (first, end) = (number * all / count, (number + 1) * all / count);
+        let first = number * all / count;
+        let end = (number + 1) * all / count;
         group.slots = vec![first as u16..=end as u16 - 1];
     }
 }

@@ -74,17 +74,16 @@ impl Proxy {
 
     fn check_one_blocked(&mut self, blocked: &mut Blocked, now_ms: u64) {
         let Some(number) = self.upstream_of_client(blocked.waiting.origin) else { return };
-        let (owner, timeout_ms) = (self.owner_of(blocked), self.shared.backends.timeout_ms);
+        let owner = self.owner_of(blocked);
+        let timeout_ms = self.shared.backends.timeout_ms;
         let upstream = self.upstream(number);
-        let (UpstreamState::Open { index, generation }, Some((command, waiting))) =
-            (&upstream.state, upstream.blocked_command())
-        else {
-            return;
-        };
+        let UpstreamState::Open { index, generation } = upstream.state else { return };
+        let Some((command, waiting)) = upstream.blocked_command() else { return };
         if waiting.origin != blocked.waiting.origin || upstream.fault.is_some() {
             return;
         }
-        let (connection, kind) = ((*index, *generation), upstream.kind);
+        let connection = (index, generation);
+        let kind = upstream.kind;
         let is_displaced = owner.is_some_and(|owner| owner != kind.node) && owner != blocked.owner;
         let is_overdue = blocked.deadline_ms().is_some_and(|deadline_ms| {
             now_ms >= deadline_ms.max(upstream.quiet_since_ms).saturating_add(timeout_ms)
@@ -158,7 +157,8 @@ impl Proxy {
         let call = self.server.connection_of(index, generation)?.blocked_on()?;
         let owner = self.owner_of(self.own_upstreams.blocked.get(&call)?);
         let blocked = self.own_upstreams.blocked.get_mut(&call)?;
-        (blocked.owner, blocked.is_displaced) = (owner, false);
+        blocked.owner = owner;
+        blocked.is_displaced = false;
         let remaining_ms = blocked.deadline_ms()?.saturating_sub(self.server.now().mono_ms());
         blocking::with_timeout(&blocked.command.get(), remaining_ms)
     }

@@ -68,8 +68,8 @@ impl Proxy {
         }
         self.server.feed_monitors(connection, command);
         self.count_command(command, connection.id(), false);
-        let (text, is_subscriber) =
-            (command.args.get(1).map(<[u8]>::to_vec), connection.session().is_subscriber_only());
+        let text = command.args.get(1).map(<[u8]>::to_vec);
+        let is_subscriber = connection.session().is_subscriber_only();
         start_task(self, connection.index(), connection, move |client| async move {
             tracking::catch_up(&client).await;
             client.reply(|reply| match &text {
@@ -164,7 +164,8 @@ impl Proxy {
                 return self.change_subscriptions(connection, which, args);
             }
             _ => {
-                let (index, command) = (connection.index(), OwnedCommand::from(*command));
+                let index = connection.index();
+                let command = OwnedCommand::from(*command);
                 return start_task(self, index, connection, move |client| async move {
                     let reply = run_as_task(&client, which, &command).await;
                     if matches!(which, ClientKill | AclDeluser | AclLoad | AclSetuser) {

@@ -78,7 +78,8 @@ impl Proxy {
         command: &Command,
         place: KeyPartition,
     ) -> Flow {
-        let (is_read, extra) = (Self::only_reads(command.spec), extra_of(command));
+        let is_read = Self::only_reads(command.spec);
+        let extra = extra_of(command);
         let Some(node) = self.node_of(place, is_read && may_read_copies(connection)) else {
             let waiting = PendingCommand {
                 is_read,
@@ -314,7 +315,8 @@ impl Proxy {
         apart: [usize; 2],
     ) -> Flow {
         let is_read = Self::only_reads(command.spec);
-        let (kind, places) = (self.upstream_kind(connection, 0, is_read), &self.places);
+        let kind = self.upstream_kind(connection, 0, is_read);
+        let places = &self.places;
         if Self::runs_across(command) {
             if connection.pending_replies().outstanding() > 0 {
                 return Flow::Wait(Wait::Remote);

@@ -53,10 +53,13 @@ fn apply(
 
 /// `PROXY REBALANCE [WEIGHT group weight …] [DRYRUN]`
 fn rebalance(machine: &mut Machine, now_ms: u64, args: &Args) -> Result<Vec<String>, Error> {
-    let (mut weights, mut is_dry_run, mut at) = (Vec::new(), false, 2);
+    let mut weights = Vec::new();
+    let mut is_dry_run = false;
+    let mut at = 2;
     while at < args.len() {
         if args.is(at, "dryrun") {
-            (is_dry_run, at) = (true, at + 1);
+            is_dry_run = true;
+            at += 1;
         } else if args.is(at, "weight") && at + 2 < args.len() {
             let weight = str::from_utf8(args.at(at + 2)).ok().and_then(parse_weight);
             let weight = weight.ok_or(Error::new("ERR a weight is a number from 0 to 1000000"))?;

@@ -264,9 +264,11 @@ impl Proxy {
             let Some(id) = upstream.client_id.filter(|_| is_closed) else { continue };
             upstream.call_back();
             let address = self.nodes[usize::from(upstream.kind.node)].address.clone();
-            let (handle, shared) = (self.server.handle(), self.shared.clone());
+            let handle = self.server.handle();
+            let shared = self.shared.clone();
             self.server.spawn(async move {
-                let (target, id) = (shared.target(&address, 0), id.to_string());
+                let target = shared.target(&address, 0);
+                let id = id.to_string();
                 let words = [&b"CLIENT"[..], b"UNBLOCK", id.as_bytes()];
                 // If this command is lost, closing times out and the slot reopens.
                 let _ = ask(&handle, &target, words, PATIENCE_MS).await;
@@ -285,7 +287,8 @@ impl Proxy {
         if draining.upstreams.iter().any(is_under_way) {
             return;
         }
-        let (worker, serial) = (self.server.id(), draining.serial);
+        let worker = self.server.id();
+        let serial = draining.serial;
         self.moves.draining = None;
         self.post(0, move |proxy| proxy.worker_drained(worker, serial));
     }
@@ -361,7 +364,8 @@ impl Proxy {
             let Some(position) = (first..keys.len()).find(|at| moves(&keys[*at])) else {
                 return self.retry_later(again);
             };
-            (again.to, keys) = (RetryTarget::MoveKey(position), vec![keys.swap_remove(position)]);
+            again.to = RetryTarget::MoveKey(position);
+            keys = vec![keys.swap_remove(position)];
         }
         keys.retain(moves);
         if keys.is_empty() {
@@ -374,7 +378,7 @@ impl Proxy {
         let number = self.add_mover(mover);
         let source = self.primary_of(from);
         let target = self.address_of(to);
-        let (Some(node), Some(target)) = (source, target) else {
+        let Some((node, target)) = source.zip(target) else {
             return self.mover_failed(number, "ERR a group has no primary".to_owned());
         };
         let may_move = self.primary_of(to).is_some_and(|to| self.holds_lease(to));
@@ -382,7 +386,8 @@ impl Proxy {
             return self.mover_failed(number, "ERR a group is not responding".to_owned());
         }
         let backends = &self.shared.backends;
-        let (port, timeout) = (target.port.to_string(), backends.timeout_ms.to_string());
+        let port = target.port.to_string();
+        let timeout = backends.timeout_ms.to_string();
         let mut words: Vec<&[u8]> = vec![b"MIGRATE", target.host.as_bytes(), port.as_bytes()];
         words.extend([&b""[..], b"0", timeout.as_bytes()]);
         match (&backends.user, &backends.password) {
@@ -449,8 +454,8 @@ impl Proxy {
             if again.may_read_at_source() {
                 again.to = RetryTarget::Source;
             } else {
-                (again.due_us, again.to) =
-                    (self.server.now().mono_us + PAUSE_US, RetryTarget::Reroute);
+                again.due_us = self.server.now().mono_us + PAUSE_US;
+                again.to = RetryTarget::Reroute;
             }
         } else {
             again.to = match again.to {

@@ -57,7 +57,8 @@ struct NodeState {
 
 impl WorkerInfo {
     async fn of(worker: Handle<Proxy>) -> WorkerInfo {
-        let (mut count, mut blocked) = (0, 0);
+        let mut count = 0;
+        let mut blocked = 0;
         let look = |connection: &Connection| {
             count += usize::from(connection.kind().is_client());
             blocked += usize::from(connection.blocked_on().is_some());
@@ -174,7 +175,8 @@ fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
             text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'))
         {
             let count = |name| counts.split(',').find_map(|it| it.strip_prefix(name)?.parse().ok());
-            let (Ok(number), Some(keys)) = (number.parse(), count("keys=")) else { continue };
+            let Ok(number) = number.parse() else { continue };
+            let Some(keys) = count("keys=") else { continue };
             let sums = databases.entry(number).or_default();
             sums[0] += of_clients.filter(|_| number == 0).unwrap_or(keys);
             sums[1] += count("expires=").unwrap_or(0);
@@ -248,7 +250,8 @@ fn nodes(parts: &[WorkerInfo], text: &mut String) {
     }
     for (number, (address, node)) in nodes.iter().enumerate() {
         let trouble = node.trouble.as_deref().unwrap_or("ok").replace(['\r', '\n', ','], " ");
-        let (connections, waiting) = (node.connections, node.waiting);
+        let connections = node.connections;
+        let waiting = node.waiting;
         let _ = write!(
             text,
             "proxy_node_{number}:address={address},connections={connections},waiting={waiting},state={trouble}\r\n"

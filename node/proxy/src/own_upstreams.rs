@@ -143,7 +143,10 @@ impl Proxy {
             Exclusivity::Watch if !is_error => own.holds = true,
             Exclusivity::Watch if !own.holds && !own.is_broken => own.watched = None,
             // EXEC has cleared the watched keys at the node.
-            Exclusivity::Exec => (own.watched, own.holds) = (None, false),
+            Exclusivity::Exec => {
+                own.watched = None;
+                own.holds = false;
+            }
             _ => {}
         }
         if own.watched.is_none() {
@@ -270,7 +273,8 @@ impl Proxy {
         for Blocked { command, waiting, .. } in blocked.values() {
             let Some(client) = self.waiting_client(waiting) else { continue };
             let Some(user) = client.session().restricted_user().cloned() else { continue };
-            let (sender, database) = (Sender::Client(client.id()), client.session().database);
+            let sender = Sender::Client(client.id());
+            let database = client.session().database;
             if let Err(error) =
                 self.server.enforce(sender, &user, &command.get(), database, Context::TopLevel)
             {

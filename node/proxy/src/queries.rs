@@ -69,7 +69,8 @@ pub async fn ask_primaries(
     words: &[&[u8]],
 ) -> Result<Vec<Result<Value, Error>>, Error> {
     let deadline_us = monotonic_us() + timeout_ms(client) * 1000;
-    let (mut done, mut answers) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut answers = Vec::new();
     loop {
         let mut nodes = primaries(client)?;
         nodes.retain(|node| !done.contains(node));

@@ -193,7 +193,8 @@ pub struct DelayedOutput(VecDeque<(u64, ConnectionId)>);
 impl DelayedOutput {
     /// Returns whether the client's output should wait for outstanding replies.
     pub fn delays(&mut self, index: ConnectionId, client: &mut Connection, now_us: u64) -> bool {
-        let (output_bytes, is_waiting) = (client.output().len(), client.wait() == Wait::Remote);
+        let output_bytes = client.output().len();
+        let is_waiting = client.wait() == Wait::Remote;
         let replies = client.pending_replies_mut();
         let was_delayed = replies.delay.is_some();
         let delays = replies.delays(output_bytes, is_waiting, now_us);
@@ -265,7 +266,8 @@ mod tests {
     /// dropped, and queued ones count as waiting output.
     #[test]
     fn replies_are_sent_in_order_and_counted() {
-        let (order, output) = (&mut ReplyOrder::default(), &mut Vec::new());
+        let order = &mut ReplyOrder::default();
+        let output = &mut Vec::new();
         reply_locally(order, output, b"a");
         let first = order.reserve(false);
         reply_locally(order, output, b"c");
@@ -286,7 +288,8 @@ mod tests {
 
     #[test]
     fn output_is_delayed_briefly_for_outstanding_replies() {
-        let (order, output) = (&mut ReplyOrder::default(), &mut Vec::new());
+        let order = &mut ReplyOrder::default();
+        let output = &mut Vec::new();
         assert!(!order.delays(1, false, 0), "no reply is outstanding");
         let first = order.reserve(false);
         assert!(order.delays(1, false, 0));

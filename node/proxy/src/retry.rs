@@ -325,7 +325,8 @@ impl Proxy {
         if self.retry_each_key(&again, RetryTarget::Reroute) {
             return;
         }
-        let (resent, mut commands) = (self.resend_blocked(waiting.origin), Vec::new());
+        let resent = self.resend_blocked(waiting.origin);
+        let mut commands = Vec::new();
         each_command(resent.as_ref().unwrap_or(&again.command), |it| {
             commands.push(OwnedCommand::from(it))
         });

@@ -45,14 +45,16 @@ async fn attempt(
         }
         _ => Cursor::decode(number, nodes.len()),
     };
-    let (node, position) = (&nodes[cursor.node], cursor.position.to_string());
+    let node = &nodes[cursor.node];
+    let position = cursor.position.to_string();
     let mut words: Vec<&[u8]> = args.iter().collect();
     words[1] = position.as_bytes();
     // Both commands leave together on one connection, so one process answers them.
     let ask = |words| ask_within(client, node, words, timeout_ms(client));
     let mut answers = join_all([ask(INFO), ask(&words)]).await.into_iter();
     let mut next_answer = || answers.next().expect("two commands");
-    let (process, page) = (run_id(&next_answer()?), checked(next_answer()?));
+    let process = run_id(&next_answer()?);
+    let page = checked(next_answer()?);
     let page = match page {
         Err(error) if RemoteError::of(error.0.as_bytes()) != RemoteError::Loading => {
             return Ok(Err(error));

@@ -96,7 +96,8 @@ impl Proxy {
 
 /// Runs a subcommand of SCRIPT.
 pub async fn run(client: &Client, command: &OwnedCommand) -> Result<Vec<u8>, Error> {
-    let (shared, name) = (Arc::clone(&client.worker.borrow().shared), command.spec.last_name());
+    let shared = Arc::clone(&client.worker.borrow().shared);
+    let name = command.spec.last_name();
     if !matches!(name, "load" | "exists" | "flush") {
         return scatter_gather::run(client, NodeCommand::Script, command).await;
     }
@@ -114,7 +115,8 @@ pub async fn run(client: &Client, command: &OwnedCommand) -> Result<Vec<u8>, Err
             id
         }
         "exists" => {
-            let (values, scripts) = (any_of(answers)?, lock(&shared.scripts));
+            let values = any_of(answers)?;
+            let scripts = lock(&shared.scripts);
             let exists = |(at, word): (usize, &&[u8])| {
                 let has = |value: &Value| value.members().get(at) == Some(&Value::Integer(1));
                 let is_kept = parse_id(word).is_some_and(|id| scripts.bodies.contains_key(&id));
@@ -135,7 +137,8 @@ pub async fn run(client: &Client, command: &OwnedCommand) -> Result<Vec<u8>, Err
 
 #[test]
 fn the_oldest_scripts_are_dropped_at_the_limit() {
-    let (mut scripts, body) = (Scripts::default(), vec![b' '; BYTES_MAX / 2]);
+    let mut scripts = Scripts::default();
+    let body = vec![b' '; BYTES_MAX / 2];
     [1, 2, 2, 3].into_iter().for_each(|number| scripts.add([number; 40], &body));
     assert_eq!((scripts.order, scripts.bytes), ([[2; 40], [3; 40]].into(), BYTES_MAX));
 }

@@ -91,7 +91,8 @@ impl Proxy {
 
     /// Splits a command such as MGET into one retry per key. Returns `false` if it cannot be split.
     pub(super) fn retry_each_key(&mut self, again: &PendingRetry, to: RetryTarget) -> bool {
-        let (mut split, position) = (None, Cell::new(0));
+        let mut split = None;
+        let position = Cell::new(0);
         each_command(&again.command, |command| {
             split = take_apart(&command, |_| position.replace(position.get() + 1));
         });
@@ -110,7 +111,8 @@ impl Proxy {
     fn check_target(&mut self, again: PendingRetry, from: Group, to: Group, result: Vec<u8>) {
         let node = self.primary_of(to).filter(|_| self.is_moving(&again, from, to));
         let Some(node) = node else { return self.retry_later(again) };
-        let (kind, command) = (UpstreamKind { node, ..again.kind }, again.exists_command());
+        let kind = UpstreamKind { node, ..again.kind };
+        let command = again.exists_command();
         let read = SourceRead { again, from, to, awaited: Awaited::ExistsAtTarget(result) };
         let number = self.add_mover(Mover::SourceRead(read));
         self.submit_for_mover(number, kind, &command);

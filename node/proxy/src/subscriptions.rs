@@ -141,7 +141,8 @@ impl Proxy {
                 joined.unwrap_or_else(|error| client.error(error))
             });
         }
-        let (subscriber, given) = (connection.subscriber(), args.from(1).iter());
+        let subscriber = connection.subscriber();
+        let given = args.from(1).iter();
         let listeners = &mut self.subscriptions.listeners;
         let names = subscribe::names(listeners, subscriber, kind, given);
         let (confirmation, left) =
@@ -157,8 +158,9 @@ impl Proxy {
     /// Moves the subscription `key` to the nodes that it needs now.
     fn place_subscription(&mut self, key: &Name, all: &[NodeNumber]) {
         use SubscriptionKind::{Channel, Pattern, ShardChannel};
-        let (kind, name, is_cluster) =
-            (KINDS[usize::from(key.0)], &*key.1, self.places.has_slots());
+        let kind = KINDS[usize::from(key.0)];
+        let name = &*key.1;
+        let is_cluster = self.places.has_slots();
         let source = &self.subscriptions.names[key];
         let main = match (kind, source.main) {
             (Channel | Pattern, Some(main)) if is_cluster && all.contains(&main) => Some(main),
@@ -321,8 +323,8 @@ impl Proxy {
 
     /// Moves subscriptions to their current nodes after a topology change.
     pub(super) fn move_subscriptions(&mut self) {
-        let (names, all): (Vec<Name>, _) =
-            (self.subscriptions.names.keys().cloned().collect(), self.places.nodes());
+        let names: Vec<Name> = self.subscriptions.names.keys().cloned().collect();
+        let all = self.places.nodes();
         names.iter().for_each(|key| self.place_subscription(key, &all));
         self.note_silent(&[]);
     }
@@ -432,8 +434,10 @@ impl Proxy {
     /// Removes all subscriptions of a client whose session ends.
     pub(super) fn end_subscriptions(&mut self, connection: &mut Connection) {
         let session = connection.session_mut();
-        (session.subscriptions, session.shard_subscriptions) = (0, 0);
-        (session.patterns, session.registry_bytes) = (0, 0);
+        session.subscriptions = 0;
+        session.shard_subscriptions = 0;
+        session.patterns = 0;
+        session.registry_bytes = 0;
         for (kind, names) in self.subscriptions.listeners.forget(connection.subscriber()) {
             names.iter().for_each(|name| self.release_name(kind, name));
         }

@@ -104,7 +104,8 @@ impl Proxy {
     /// once, because the node's invalidation may arrive after the reply.
     #[cold]
     pub(super) fn track(&mut self, connection: &Connection, command: &Command) {
-        let (session, spec) = (connection.session(), command.spec);
+        let session = connection.session();
+        let spec = command.spec;
         let Some(id) = session.caller.tracker else { return };
         let reads = Self::only_reads(spec) || matches!(spec.handler, Handler::Script(_));
         // A client files the reply under the command's own key, so an invalidation of a key that a
@@ -182,8 +183,8 @@ impl Proxy {
 
     fn connect_feed(&mut self, node: NodeNumber) {
         self.feeds.states.insert(node, FeedState::Connecting);
-        let (address, handle) =
-            (self.nodes[usize::from(node)].address.clone(), self.server.handle());
+        let address = self.nodes[usize::from(node)].address.clone();
+        let handle = self.server.handle();
         self.server.spawn(async move {
             let opened = super::connect::open(&handle, &address).await;
             let mut proxy = handle.borrow_mut();
@@ -233,7 +234,8 @@ impl Proxy {
             self.feeds.states.get_mut(&feed.node)
             && *index == own.0
         {
-            (*heard_ms, *pongs) = (self.server.now().mono_ms(), *pongs + answered);
+            *heard_ms = self.server.now().mono_ms();
+            *pongs += answered;
             if feed.greetings == 0 && !std::mem::replace(is_ready, true) {
                 // Earlier changes at this node went unnoticed.
                 self.tracking.invalidate_all();

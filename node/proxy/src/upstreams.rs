@@ -60,11 +60,10 @@ impl Proxy {
     }
 
     pub(super) fn add_node(&mut self, address: Address) {
-        let (upstreams, backoff) = (Vec::new(), Backoff::new(10, 1000));
         self.nodes.push(Node {
             address,
-            upstreams,
-            backoff,
+            upstreams: Vec::new(),
+            backoff: Backoff::new(10, 1000),
             losses: 0,
             acknowledgement_requests: 0,
             replication: ReplicationMode::Unknown,
@@ -107,7 +106,8 @@ impl Proxy {
         if let UpstreamState::Resting { until_ms, reason } = &upstream.state
             && now_us / 1000 < *until_ms
         {
-            let (kind, command) = (upstream.kind, command.to_vec());
+            let kind = upstream.kind;
+            let command = command.to_vec();
             let lost = UnsentCommand { kind, command, waiting, reason: reason.clone() };
             self.hold_client(waiting.origin);
             // Defer the failure, because the client's connection may be the one whose commands are
@@ -121,7 +121,8 @@ impl Proxy {
             self.load_scripts(number, command);
         }
         let upstream = self.upstream(number);
-        let (origin, is_full) = (waiting.origin, upstream.is_full());
+        let origin = waiting.origin;
+        let is_full = upstream.is_full();
         upstream.push(command, waiting, now_us);
         if !std::mem::replace(&mut upstream.is_listed, true) {
             self.listed.push(number);
@@ -187,7 +188,8 @@ impl Proxy {
     #[cold]
     fn take_back(&mut self, number: usize) {
         let upstream = self.upstream(number);
-        let (kind, unsent) = (upstream.kind, upstream.take_back_unsent());
+        let kind = upstream.kind;
+        let unsent = upstream.take_back_unsent();
         upstream.room.raise();
         for (command, waiting) in unsent {
             self.lose(kind, command, waiting, false, "has not renewed this proxy's lease");
@@ -198,7 +200,8 @@ impl Proxy {
         let upstream = self.upstream(number);
         upstream.state = UpstreamState::Connecting;
         upstream.attempts += 1;
-        let (attempt, node) = (upstream.attempts, usize::from(upstream.kind.node));
+        let attempt = upstream.attempts;
+        let node = usize::from(upstream.kind.node);
         let address = self.nodes[node].address.clone();
         let handle = self.server.handle();
         self.server.spawn(async move {
@@ -235,7 +238,8 @@ impl Proxy {
         let now_ms = self.server.now().mono_ms();
         let upstream = self.upstream(number);
         upstream.state = UpstreamState::Open { index, generation };
-        (upstream.greetings, upstream.quiet_since_ms) = (greetings, now_ms);
+        upstream.greetings = greetings;
+        upstream.quiet_since_ms = now_ms;
         if !std::mem::replace(&mut upstream.is_listed, true) {
             self.listed.push(number);
         }
@@ -332,7 +336,8 @@ impl Proxy {
         let kind = upstream.kind;
         let is_idle = upstream.is_idle();
         let fault = upstream.fault.take().or(reason);
-        let (client_id, was_dropped) = (upstream.client_id, upstream.is_dropped);
+        let client_id = upstream.client_id;
+        let was_dropped = upstream.is_dropped;
         let withdrawal_reply = upstream.withdrawal_reply.take();
         let unanswered = upstream.end();
         if let Some(client) = client_id.filter(|_| !unanswered.is_empty()) {
@@ -376,7 +381,8 @@ impl Proxy {
     /// `backend timeout` with replies or its close pending, unless a blocking command waits there.
     /// Called periodically.
     pub(super) fn time_out_silent_nodes(&mut self) {
-        let (now_ms, timeout_ms) = (self.server.now().mono_ms(), self.shared.backends.timeout_ms);
+        let now_ms = self.server.now().mono_ms();
+        let timeout_ms = self.shared.backends.timeout_ms;
         for upstream in self.upstreams.iter_mut().flatten() {
             let is_awaited = !upstream.is_idle() || upstream.is_dropped;
             let is_silent = is_awaited && now_ms >= upstream.quiet_since_ms + timeout_ms;

@@ -98,7 +98,8 @@ impl Proxy {
         &mut self,
         client: &mut Connection,
     ) -> Result<Vec<(NodeNumber, Address)>, Error> {
-        let (current, node) = (self.places.nodes(), |number| &self.nodes[usize::from(number)]);
+        let current = self.places.nodes();
+        let node = |number| &self.nodes[usize::from(number)];
         let is_stale = |it: &mut Written| {
             node(it.node).losses != it.losses || it.is_confirmed && !current.contains(&it.node)
         };
@@ -153,7 +154,8 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
 /// Makes `node` ask its replicas for their offsets, which they would send only once per second. It
 /// does so for a WAIT that blocks. Concurrent requests for one node are combined.
 fn request_acknowledgements(client: &Client, node: usize) {
-    let (worker, timeout_ms) = (client.worker.clone(), timeout_ms(client));
+    let worker = client.worker.clone();
+    let timeout_ms = timeout_ms(client);
     let mut proxy = client.worker.borrow_mut();
     // This option gives the target a connection of its own.
     let target =

@@ -93,7 +93,8 @@ impl Machine {
             if link.is_asked || !is_due || now_ms < link.rests_until_ms {
                 continue;
             }
-            (link.is_asked, link.asked_ms) = (true, now_ms);
+            link.is_asked = true;
+            link.asked_ms = now_ms;
             let command = scripts::lease(LEASE_MS, &self.id, in_force, &link.known, part);
             self.out.ask(group, command, CallPurpose::Lease { group, sent_ms: now_ms, in_force });
         }
@@ -123,11 +124,13 @@ impl Machine {
         in_force: u64,
         reply: Option<&Value>,
     ) {
-        let (now_ms, pace_ms) = (self.now_ms, self.pace_ms(group));
+        let now_ms = self.now_ms;
+        let pace_ms = self.pace_ms(group);
         let Some(link) = self.links.get_mut(&group) else { return };
         link.is_asked = false;
         let Some(lease) = reply.and_then(Lease::read) else {
-            (link.due_ms, link.rests_until_ms) = (now_ms, now_ms + RETRY_MS);
+            link.due_ms = now_ms;
+            link.rests_until_ms = now_ms + RETRY_MS;
             link.trouble = reply.map(refusal);
             return;
         };
@@ -147,7 +150,8 @@ impl Machine {
         if is_new_life {
             // The group restarted its version numbering, so earlier acknowledgements no longer
             // apply.
-            (link.in_force, link.told) = (0, 0);
+            link.in_force = 0;
+            link.told = 0;
             link.coming.clear();
         } else {
             link.told = in_force;
@@ -199,7 +203,8 @@ impl Machine {
     /// (`is_done`), brings the next lease renewal forward. Otherwise the next renewal retries it.
     pub(super) fn handle_told(&mut self, group: Group, is_done: bool) {
         let Some(link) = self.links.get_mut(&group) else { return };
-        (link.is_being_told, link.is_bare) = (false, false);
+        link.is_being_told = false;
+        link.is_bare = false;
         if is_done {
             link.due_ms = link.due_ms.min(self.now_ms + RETRY_MS);
         }

@@ -285,7 +285,8 @@ impl Machine {
         } else if !self.is_map_old {
             return;
         }
-        (self.is_table_new, self.is_map_old) = (false, false);
+        self.is_table_new = false;
+        self.is_map_old = false;
         for (group, link) in &self.links {
             self.map.set_lease(*group, link.until_ms);
         }

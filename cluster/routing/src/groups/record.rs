@@ -130,7 +130,9 @@ impl SlotRecord {
         let (epoch, place) = match words[..] {
             [epoch, "at", at] => (epoch, Location::At(group(at)?)),
             [epoch, word, from, to] => {
-                let (stage, from, to) = (stage(word)?, group(from)?, group(to)?);
+                let stage = stage(word)?;
+                let from = group(from)?;
+                let to = group(to)?;
                 (epoch, Location::Between { stage, from, to })
             }
             _ => return None,
@@ -194,7 +196,9 @@ impl RecordTable {
             let slot =
                 pair[0].bytes().and_then(|slot| std::str::from_utf8(slot).ok()?.parse().ok());
             let record = pair[1].bytes().and_then(SlotRecord::read);
-            if let (Some(slot), Some(record)) = (slot.and_then(Slot::new), record) {
+            if let Some(slot) = slot.and_then(Slot::new)
+                && let Some(record) = record
+            {
                 table.merge(slot, record);
             }
         }
@@ -227,7 +231,8 @@ mod tests {
     #[test]
     fn epochs_increase_and_differ_between_writers() {
         let first = Epoch::default().after(Epoch::default(), 7);
-        let (one, other) = (first.after(first, 1), first.after(first, u64::MAX));
+        let one = first.after(first, 1);
+        let other = first.after(first, u64::MAX);
         assert!(first < one && one < other && other < one.after(other, 0));
     }
 }

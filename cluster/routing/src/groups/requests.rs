@@ -235,7 +235,9 @@ impl Machine {
 
     pub(super) fn handle_move_request_reply(&mut self, group: Group, reply: Option<&Value>) {
         // Renew now: the table will show either the new records or the conflicting ones.
-        if let (Some(_), Some(link)) = (reply.and_then(Changed::read), self.links.get_mut(&group)) {
+        if reply.and_then(Changed::read).is_some()
+            && let Some(link) = self.links.get_mut(&group)
+        {
             link.hurry(0);
         }
     }

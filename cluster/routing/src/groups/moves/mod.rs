@@ -116,14 +116,16 @@ impl Mover {
     /// Discards the current batch of moving slots and its planned steps, so that they are rebuilt
     /// from the slot ownership records.
     fn begin_again(&mut self) {
-        (self.batch, self.limit_ms) = (None, None);
+        self.batch = None;
+        self.limit_ms = None;
         self.plan.clear();
     }
 
     /// Plans the steps that take a batch of moving slots to its next stage. `life` identifies the
     /// incarnation of the target group's slot table.
     fn plan(&mut self, batch: Batch, life: &str, now_ms: u64) {
-        let (from, to) = (batch.from, batch.to);
+        let from = batch.from;
+        let to = batch.to;
         let steps = match batch.stage {
             // A failover may have resurrected old keys at the target. They must be deleted before
             // the moved keys arrive. The surveys then ensure that all proxies renew often enough to
@@ -241,7 +243,9 @@ impl Machine {
             // Reopen the slots, whichever step is pending. If that was the last step and it has
             // succeeded, this change fails its epoch check.
             mover.plan = [MoveStep::Advance(MoveStage::Leaving)].into();
-            (mover.asked, mover.limit_ms, mover.wake_ms) = (None, None, 0);
+            mover.asked = None;
+            mover.limit_ms = None;
+            mover.wake_ms = 0;
         }
         if mover.asked.is_some() {
             return;

@@ -60,7 +60,8 @@ impl MoveStep {
 
 impl Machine {
     pub(super) fn take_step(&mut self, from: Group, mover: &mut Mover) {
-        let (Some(batch), Some(step)) = (&mover.batch, mover.plan.front()) else { return };
+        let Some(batch) = &mover.batch else { return };
+        let Some(step) = mover.plan.front() else { return };
         let purpose = CallPurpose::Step(from);
         let (group, command) = match step {
             MoveStep::Share(group) => {
@@ -78,7 +79,8 @@ impl Machine {
             MoveStep::Empty { cursor } => (from, scripts::scan(cursor)),
             MoveStep::Remove(group, keys) => (*group, scripts::remove(LEASE_MS, keys)),
             MoveStep::Carry(keys) => {
-                let (to, mut keys) = (batch.to, keys.clone());
+                let to = batch.to;
+                let mut keys = keys.clone();
                 // A slot may have left the batch since the scan, and its keys may be moving back.
                 keys.retain(|key| batch.slots.contains_key(&Slot::of(key)));
                 if keys.is_empty() {
@@ -131,7 +133,9 @@ impl Machine {
 
     fn step_answered(&mut self, mover: &mut Mover, reply: Option<&Value>) {
         let Some(reply) = reply else { return mover.rest(self.now_ms, RETRY_MS) };
-        let (Some(batch), Some(step)) = (mover.batch.take(), mover.plan.pop_front()) else {
+        let batch = mover.batch.take();
+        let step = mover.plan.pop_front();
+        let Some((batch, step)) = batch.zip(step) else {
             return;
         };
         mover.trouble = None;

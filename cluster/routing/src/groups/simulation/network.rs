@@ -45,7 +45,8 @@ impl World {
     /// Opens a connection from a running proxy.
     pub(super) fn dial(&mut self, proxy: usize, group: usize, is_machines: bool) -> ConnectionId {
         self.last_connection += 1;
-        let (id, life) = (self.last_connection, self.proxies[proxy].life);
+        let id = self.last_connection;
+        let life = self.proxies[proxy].life;
         let name = self.machine(proxy).connection_name();
         let new = Connection { proxy, life, group, is_machines, name, id, ..Connection::default() };
         self.connections.insert(id, new);
@@ -84,7 +85,8 @@ impl World {
     pub(super) fn lose(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.is_closed[PROXY] = true;
-        let (proxy, pending) = (connection.proxy, std::mem::take(&mut connection.expected));
+        let proxy = connection.proxy;
+        let pending = std::mem::take(&mut connection.expected);
         pending.into_iter().for_each(|(_, expected)| self.answered(proxy, expected, None));
     }
 

@@ -236,7 +236,8 @@ impl World {
             ProxyEvent::Client => {
                 let ms = 5 + self.random.below(40);
                 self.later(at, ms, ProxyEvent::Client);
-                let (command, worker) = (self.clients_command(), self.random.index(WORKERS));
+                let command = self.clients_command();
+                let worker = self.random.index(WORKERS);
                 let op = Op { worker, command, since_ms: now_ms, moved: None, is_stuck: false };
                 self.attempt(at, op);
             }
@@ -270,7 +271,8 @@ impl World {
     }
 
     fn attempt(&mut self, at: usize, mut op: Op) {
-        let (now_ms, slot) = (self.clock.now_ms, op.slot());
+        let now_ms = self.clock.now_ms;
+        let slot = op.slot();
         let map = self.proxies[at].workers[op.worker].map.as_ref();
         let route = map.map_or(Route::Held, |map| map.route(slot, now_ms));
         let is_stuck = std::mem::take(&mut op.is_stuck) || route == Route::Held;

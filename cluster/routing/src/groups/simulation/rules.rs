@@ -25,7 +25,8 @@ impl World {
         if !self.is_strict {
             return;
         }
-        let (place, name) = (self.place(key), key.escape_ascii());
+        let place = self.place(key);
+        let name = key.escape_ascii();
         let has = match place {
             // Commands of the move that is being reversed may still be in flight.
             Location::Between { stage: MoveStage::Moving, from, to }
@@ -49,8 +50,10 @@ impl World {
 
     pub(super) fn check_migration(&self, from: usize, to: usize, key: &[u8]) {
         if self.is_strict {
-            let (place, name, from, to) =
-                (self.place(key), key.escape_ascii(), group(from), group(to));
+            let place = self.place(key);
+            let name = key.escape_ascii();
+            let from = group(from);
+            let to = group(to);
             let is_right = place == Location::Between { stage: MoveStage::Moving, from, to }
                 || place == Location::Between { stage: MoveStage::Reversing, from: to, to: from };
             assert!(is_right, "{name} moves from group {from} to group {to}: {place:?}");
@@ -82,7 +85,8 @@ impl World {
         assert_eq!(self.convergence(), Ok(()));
         for (at, node) in self.nodes.iter().enumerate() {
             for (key, value) in &node.data.keys {
-                let (place, name) = (self.place(key), key.escape_ascii());
+                let place = self.place(key);
+                let name = key.escape_ascii();
                 assert_eq!(place, Location::At(group(at)), "{name} is left behind at group {at}");
                 assert_eq!(self.truth.get(key), Some(value), "{name}");
             }

@@ -47,7 +47,8 @@ fn slots_move_with_low_client_latency() {
 #[test]
 fn clients_do_not_wait_for_a_frozen_proxy() {
     let mut world = settled(3);
-    (world.answered, world.slowest_ms) = (0, 0);
+    world.answered = 0;
+    world.slowest_ms = 0;
     world.move_all(0, 1);
     world.run_until_closing();
     world.pause(1, 3 * LEASE_MS);

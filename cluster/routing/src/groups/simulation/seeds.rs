@@ -11,9 +11,11 @@ const SEEDS: u64 = 300;
 
 fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x6709);
-    let (proxies, groups) = (2 + random.index(2), 2 + random.index(2));
+    let proxies = 2 + random.index(2);
+    let groups = 2 + random.index(2);
     let mut world = World::new(seed, proxies, groups);
-    (world.fault, world.clock.is_loud) = (fault, is_loud);
+    world.fault = fault;
+    world.clock.is_loud = is_loud;
     world.delay_ms_max = random.below(4);
     world.start_all();
     // Often long enough for the groups' grace period for unknown leases to expire.
@@ -54,7 +56,8 @@ impl World {
     fn repair_nodes(&mut self) {
         self.is_migration_blocked = false;
         for node in &mut self.nodes {
-            (node.data.tables.is_shut, node.is_full) = (false, false);
+            node.data.tables.is_shut = false;
+            node.is_full = false;
         }
     }
 
@@ -62,7 +65,8 @@ impl World {
         let proxy = random.index(self.proxies.len());
         let slot = slot(random.index(TAGS)).number();
         let slots = if random.one_in(2) { slot..=slot } else { 0..=1023 };
-        let (to, keeps) = (random.index(self.nodes.len()), random.one_in(5));
+        let to = random.index(self.nodes.len());
+        let keeps = random.one_in(5);
         if self.proxies[proxy].is_paused || self.proxies[proxy].machine.is_none() {
             return;
         }

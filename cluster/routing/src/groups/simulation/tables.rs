@@ -52,7 +52,8 @@ impl Tables {
     /// Emulates the EVAL `command` of one of the proxy's Lua scripts, identified by its return
     /// statement, and returns its reply. `remove` deletes a key and returns whether it existed.
     pub fn run(&mut self, command: &[Vec<u8>], remove: impl FnMut(&[u8]) -> bool) -> Value {
-        let (script, keys) = (&command[1], text_of(&command[2]).parse::<usize>());
+        let script = &command[1];
+        let keys = text_of(&command[2]).parse::<usize>();
         let (keys, words) = command[3..].split_at(keys.expect("a count"));
         let words: Vec<String> = words.iter().map(|word| text_of(word)).collect();
         let lease_ms = words[0].parse().expect("a number");
@@ -99,8 +100,11 @@ impl Tables {
             "slots" => self.slots.clear(),
             "leases" => self.leases.clear(),
             _ => {
-                (self.version, self.granted_ms) = (0, 0);
-                (self.copy, self.mover, self.life) = (None, None, None);
+                self.version = 0;
+                self.granted_ms = 0;
+                self.copy = None;
+                self.mover = None;
+                self.life = None;
             }
         }
     }
