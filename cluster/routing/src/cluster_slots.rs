@@ -45,7 +45,7 @@ pub struct SlotRange {
 pub fn read(reply: &Value, asked: &Address) -> Option<Vec<SlotRange>> {
     let Value::Array(ranges) = reply else { return None };
     let mut read: Vec<SlotRange> =
-        ranges.iter().map(|it| range(it, asked)).collect::<Option<_>>()?;
+        ranges.iter().map(|entry| range(entry, asked)).collect::<Option<_>>()?;
     read.cold_sort_by_key(|range| range.first);
     Some(read)
 }

@@ -60,7 +60,7 @@ pub fn streams<'a>(command: &Command<'a>) -> impl Iterator<Item = (&'a [u8], &'a
 /// Encodes the part of a valid XREAD for `key`, which starts after `id`.
 pub fn read(command: &Command, key: &[u8], id: &[u8]) -> Vec<u8> {
     let [before, _] = around_keys(command);
-    let options = before[1..].chunks(2).filter(|it| !it[0].eq_ignore_ascii_case(b"block"));
+    let options = before[1..].chunks(2).filter(|option| !option[0].eq_ignore_ascii_case(b"block"));
     encoded([before[0]].into_iter().chain(options.flatten().copied()).chain([key, id]))
 }
 

@@ -259,7 +259,7 @@ mod tests {
             let mut found = BTreeSet::new();
             let mut calls = 0;
             let mut next = Some(Cursor::first(&model.layout, &model.processes));
-            while let Some(number) = next.map(|it| it.encode().unwrap()) {
+            while let Some(number) = next.map(|cursor| cursor.encode().unwrap()) {
                 let mut cursor = Cursor::decode(number, 3);
                 let (key, position) = model.scan(cursor.node, cursor.position);
                 found.extend(key);

@@ -207,7 +207,7 @@ impl Task {
 
     async fn compute(&self) -> Result<Vec<u8>, Error> {
         let Fetched { values, reservation: _reservation } = self.fetch().await?;
-        let is_small = values.iter().map(|it| it.1.len()).sum::<usize>() <= INLINE_BYTES_MAX
+        let is_small = values.iter().map(|(_, dump)| dump.len()).sum::<usize>() <= INLINE_BYTES_MAX
             && self.command.spec.name != "lcs";
         let command = self.command.clone();
         let protocol = self.kind.protocol;
@@ -220,9 +220,9 @@ impl Task {
         };
         match is_small {
             true => run(),
-            false => {
-                blocking(&self.worker, run).await.map_err(|it| Error::text(format!("ERR {it}")))?
-            }
+            false => blocking(&self.worker, run)
+                .await
+                .map_err(|error| Error::text(format!("ERR {error}")))?,
         }
     }
 
@@ -330,7 +330,10 @@ impl Task {
             reads.iter().map(|(key, read)| self.read(key, read.clone())).collect();
         let mut replies = Vec::new();
         for answer in answers {
-            replies.extend(Some(reply_of(answer).await).filter(|it| has_found(it, has_blocked)));
+            let reply = reply_of(answer).await;
+            if has_found(&reply, has_blocked) {
+                replies.push(reply);
+            }
         }
         self.check_client()?;
         Ok(per_key::merge_reads(&replies, self.kind.protocol))

@@ -70,7 +70,10 @@ pub async fn count(client: &Client, which: NodeCommand, args: &Args<'_>) -> Resu
     let words: Vec<&[u8]> = args.iter().collect();
     let of_name = |name: &&[u8]| -> Vec<Correction> {
         let audience = lock(&shared.audience);
-        nodes.iter().map(|node| audience.correction(node, |it| it.listeners(kind, name))).collect()
+        nodes
+            .iter()
+            .map(|node| audience.correction(node, |counts| counts.listeners(kind, name)))
+            .collect()
     };
     let corrections: Vec<_> = words[2..].iter().map(of_name).collect();
     let replies =
@@ -79,8 +82,10 @@ pub async fn count(client: &Client, which: NodeCommand, args: &Args<'_>) -> Resu
     Ok(client.reply(|reply| {
         reply.array(2 * corrections.len());
         for (at, corrections) in corrections.iter().enumerate() {
-            let counted = replies.iter().map(|it| it.members().get(2 * at + 1).map_or(0, integer));
-            let others = counted.zip(corrections).map(|(counted, it)| it.others(counted));
+            let counted =
+                replies.iter().map(|answer| answer.members().get(2 * at + 1).map_or(0, integer));
+            let others =
+                counted.zip(corrections).map(|(counted, correction)| correction.others(counted));
             // Outside a cluster, other proxies subscribe at every node.
             let others = if is_cluster { others.sum() } else { others.max().unwrap_or(0) };
             reply.bulk(words[at + 2]);

@@ -361,8 +361,10 @@ mod tests {
             panic!("no ring")
         };
         assert_eq!((options.hash, options.hash_tag), (HashFunction::Md5, Some(*b"{}")));
-        let told: Vec<_> =
-            servers.iter().map(|it| (&*it.host, it.port, it.weight, it.name.as_deref())).collect();
+        let told: Vec<_> = servers
+            .iter()
+            .map(|server| (&*server.host, server.port, server.weight, server.name.as_deref()))
+            .collect();
         assert_eq!(told, [("10.0.0.1", 6379, 2, Some("one")), ("b", 1, 1, None)]);
         assert_eq!(server("[::1]:7:3", None).unwrap().weight, 3);
     }
@@ -376,7 +378,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let even = slots("group 0 a:1\ngroup 1 main\ngroup 7 c:3\nsentinels s:1 s:2");
-        assert_eq!(even, [0..=340, 341..=681, 682..=1023].map(|it| vec![it]));
+        assert_eq!(even, [0..=340, 341..=681, 682..=1023].map(|range| vec![range]));
         assert_eq!(slots("group 0 a:1 0-1023\ngroup 1 b:1"), [vec![0..=1023], vec![]]);
         assert_eq!(slots("group 0 a:1 5 7-9"), [vec![5..=5, 7..=9]]);
     }

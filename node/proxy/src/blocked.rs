@@ -147,7 +147,7 @@ impl Proxy {
         let owner = |key| self.node_of(self.places.place_of(key), false);
         // In a ring, a change may concern only some of the keys.
         let mut owners = blocked.command.get().keys().map(owner);
-        owners.find(|it| *it != blocked.owner).unwrap_or(blocked.owner)
+        owners.find(|node| *node != blocked.owner).unwrap_or(blocked.owner)
     }
 
     /// Records that a client's blocking command is being resent. If it has a timeout, returns the

@@ -81,6 +81,6 @@ pub async fn get(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 
 fn value_in<'r>(reply: &'r Value, name: &[u8]) -> Option<&'r [u8]> {
     let is_named =
-        |pair: &&[Value]| pair[0].bytes().is_some_and(|it| it.eq_ignore_ascii_case(name));
+        |pair: &&[Value]| pair[0].bytes().is_some_and(|own| own.eq_ignore_ascii_case(name));
     reply.members().chunks_exact(2).find(is_named)?[1].bytes()
 }

@@ -134,7 +134,7 @@ impl Proxy {
         };
         let address = &self.nodes[usize::from(node)].address;
         let correction = lock(&self.shared.audience)
-            .correction(address, |it| it.audience(kind, channel).receivers);
+            .correction(address, |counts| counts.audience(kind, channel).receivers);
         let has_none = correction == Correction::default();
         let extra = if has_none { Extra::Nothing } else { Extra::CountReceivers(correction) };
         self.forward_to_node(connection, command, node, extra)

@@ -225,8 +225,9 @@ impl Proxy {
             let busy = self.upstreams.iter().enumerate().filter_map(|(number, upstream)| {
                 let upstream = upstream.as_ref().filter(|upstream| !upstream.is_idle())?;
                 // A command that is blocked on other slots may never end.
-                let stays =
-                    upstream.blocked_command().is_some_and(|it| !it.1.is_unblocked_for_move);
+                let stays = upstream
+                    .blocked_command()
+                    .is_some_and(|(_, waiting)| !waiting.is_unblocked_for_move);
                 (!stays).then(|| (number, upstream.pushed()))
             });
             upstreams.extend(busy);

@@ -174,7 +174,8 @@ fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
         for (number, counts) in
             text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'))
         {
-            let count = |name| counts.split(',').find_map(|it| it.strip_prefix(name)?.parse().ok());
+            let count =
+                |name| counts.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok());
             let Ok(number) = number.parse() else { continue };
             let Some(keys) = count("keys=") else { continue };
             let sums = databases.entry(number).or_default();

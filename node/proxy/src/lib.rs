@@ -261,7 +261,9 @@ impl Service for Proxy {
             }
             ServiceEvent::UsersChanged => self.unblock_forbidden(),
             ServiceEvent::TransactionDiscarded(connection) => self.end_watching(connection),
-            ServiceEvent::ConnectionClosed(index, it) => self.forget_connection(index, it),
+            ServiceEvent::ConnectionClosed(index, connection) => {
+                self.forget_connection(index, connection)
+            }
             ServiceEvent::SessionEnded(connection) => {
                 self.end_watching(connection);
                 self.end_subscriptions(connection);

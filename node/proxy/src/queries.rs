@@ -142,7 +142,9 @@ pub async fn replication(client: &Client, node: &Address) -> Result<Replication,
 pub async fn primaries_and_replicas(client: &Client) -> Result<Vec<Address>, Error> {
     let mut nodes = primaries(client)?;
     let roles = join_all(nodes.iter().map(|node| replication(client, node))).await;
-    nodes.extend(roles.into_iter().flatten().flat_map(|it| it.replicas).map(|it| it.0));
+    nodes.extend(
+        roles.into_iter().flatten().flat_map(|role| role.replicas).map(|(address, _)| address),
+    );
     Ok(nodes)
 }
 

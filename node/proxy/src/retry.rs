@@ -254,9 +254,10 @@ impl Proxy {
                 continue;
             }
             let has_lost_taker = match again.waiting.origin {
-                Origin::Task { taker: Some((index, generation)), .. } => {
-                    self.server.connection_of(index, generation).is_none_or(|it| it.has_ended())
-                }
+                Origin::Task { taker: Some((index, generation)), .. } => self
+                    .server
+                    .connection_of(index, generation)
+                    .is_none_or(|client| client.has_ended()),
                 _ => false,
             };
             if has_lost_taker || self.is_over(&again.waiting) {
@@ -327,8 +328,8 @@ impl Proxy {
         }
         let resent = self.resend_blocked(waiting.origin);
         let mut commands = Vec::new();
-        each_command(resent.as_ref().unwrap_or(&again.command), |it| {
-            commands.push(OwnedCommand::from(it))
+        each_command(resent.as_ref().unwrap_or(&again.command), |command| {
+            commands.push(OwnedCommand::from(command))
         });
         let error = self.keys_apart("Keys in request don't hash to the same slot");
         match <[_; 1]>::try_from(commands) {

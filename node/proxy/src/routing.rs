@@ -111,9 +111,9 @@ impl RoutingTable {
     pub fn has_one_group(&self, now_ms: u64) -> bool {
         let RoutingTable::Groups(map, _) = self else { return false };
         let mut routes = groups::Slot::all().map(|slot| map.route(slot, now_ms));
-        routes
-            .next()
-            .is_some_and(|first| matches!(first, Route::To(_)) && routes.all(|it| it == first))
+        routes.next().is_some_and(|first| {
+            matches!(first, Route::To(_)) && routes.all(|route| route == first)
+        })
     }
 
     /// Returns a slot or server for a keyless command that any node can run.

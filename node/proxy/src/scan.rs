@@ -91,11 +91,12 @@ fn run_id(info: &Value) -> String {
 async fn survey(client: &Client, nodes: &[Address]) -> Result<(Layout, Vec<String>), Error> {
     let ask = |node| ask_within(client, node, INFO, timeout_ms(client));
     let infos = join_all(nodes.iter().map(ask)).await;
-    let processes = infos.into_iter().map(|it| Ok(run_id(&it?))).collect::<Result<_, Error>>()?;
+    let processes =
+        infos.into_iter().map(|info| Ok(run_id(&info?))).collect::<Result<_, Error>>()?;
     let is_cluster = client.worker.borrow().places.has_slots();
     let layout = if is_cluster {
         let replies = ask_each(client, nodes, &[b"CLUSTER", b"NODES"]).await.into_iter();
-        cluster_layout(&replies.map(|it| Ok(text(&it?))).collect::<Result<Vec<_>, Error>>()?)
+        cluster_layout(&replies.map(|reply| Ok(text(&reply?))).collect::<Result<Vec<_>, Error>>()?)
     } else {
         let proxy = client.worker.borrow();
         match &proxy.places {

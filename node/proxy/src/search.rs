@@ -37,8 +37,12 @@ impl Shards<Proxy> for Proxy {
             }
             RoutingTable::Groups(map, nodes) if !nodes.contains(&NOBODY) => {
                 let layout = map.layout(self.server.now().mono_ms());
-                layout.map(|it| {
-                    if it.has_open_slots { Placement::Moving } else { Placement::Fixed(it.version) }
+                layout.map(|layout| {
+                    if layout.has_open_slots {
+                        Placement::Moving
+                    } else {
+                        Placement::Fixed(layout.version)
+                    }
                 })
             }
             _ => None,

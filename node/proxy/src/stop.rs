@@ -22,7 +22,11 @@ impl Proxy {
 
     fn close_clients(&mut self) {
         self.server.sockets_mut().unlisten_all();
-        let clients = self.server.connections().iter().filter(|(_, it)| it.kind().is_client());
+        let clients = self
+            .server
+            .connections()
+            .iter()
+            .filter(|(_, connection)| connection.kind().is_client());
         let clients: Vec<ConnectionId> = clients.map(|(index, _)| index).collect();
         clients.into_iter().for_each(|index| self.close_connection(index));
     }
@@ -37,7 +41,7 @@ async fn end(worker: Handle) {
         on_all_workers(&worker, Proxy::close_clients).await;
         let deadline_us = ringfort_net::clock::monotonic_us() + PATIENCE_MS * 1000;
         let idle = async move |worker: Handle| {
-            until_or_deadline(&worker, deadline_us, |it| it.is_idle()).await
+            until_or_deadline(&worker, deadline_us, |proxy| proxy.is_idle()).await
         };
         if !tasks_on_all_workers(&worker, idle).await.contains(&false) {
             groups::leave(&worker).await;

@@ -333,7 +333,7 @@ impl Proxy {
     fn note_silent(&mut self, nodes: &[NodeNumber]) {
         let Subscriptions { names, silent, .. } = &mut self.subscriptions;
         silent.extend(nodes);
-        for source in names.values_mut().filter(|it| it.is_confirmed(silent)) {
+        for source in names.values_mut().filter(|source| source.is_confirmed(silent)) {
             source.waiters.drain(..).for_each(|call| self.server.calls_mut().finish(call, ()));
         }
     }
@@ -370,7 +370,7 @@ impl Proxy {
     fn published(&mut self, node: NodeNumber, value: &Value) {
         use SubscriptionKind::{Channel, Pattern, ShardChannel};
         let parts: Vec<&[u8]> =
-            value.members().iter().map(|it| it.bytes().unwrap_or_default()).collect();
+            value.members().iter().map(|part| part.bytes().unwrap_or_default()).collect();
         let (kind, name, mut push) = match parts[..] {
             [b"message" | b"pmessage", .., channel, message] if is_internal(channel, message) => {
                 return;
@@ -391,14 +391,14 @@ impl Proxy {
             [b"psubscribe", name, ..] => return self.confirmed(node, Pattern, name),
             [b"ssubscribe", name, ..] => return self.confirmed(node, ShardChannel, name),
             [b"unsubscribe", name, ..] => {
-                return self.change_link(node, |it| it.remove(Channel, name, ANY_WORKER));
+                return self.change_link(node, |link| link.remove(Channel, name, ANY_WORKER));
             }
             [b"punsubscribe", name, ..] => {
-                return self.change_link(node, |it| it.remove(Pattern, name, ANY_WORKER));
+                return self.change_link(node, |link| link.remove(Pattern, name, ANY_WORKER));
             }
             // If the slot has moved or the node returned an error, the topology is outdated.
             [b"sunsubscribe", name, ..] => {
-                self.change_link(node, |it| it.remove(ShardChannel, name, ANY_WORKER));
+                self.change_link(node, |link| link.remove(ShardChannel, name, ANY_WORKER));
                 return self.look_again();
             }
             _ if value.is_error() => return self.look_again(),
@@ -416,7 +416,7 @@ impl Proxy {
         self.places.has_slots()
             && may_match_event_channel(pattern)
             && !is_event_channel(channel)
-            && source().is_some_and(|it| it.main != Some(node))
+            && source().is_some_and(|source| source.main != Some(node))
     }
 
     fn confirmed(&mut self, node: NodeNumber, kind: SubscriptionKind, name: &[u8]) {

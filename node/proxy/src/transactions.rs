@@ -109,8 +109,8 @@ impl Proxy {
         }
         // Permissions may have changed since the commands were queued. The proxy cannot insert its
         // own error into the node's reply, so it aborts the whole transaction.
-        let allowed = transaction.queued.iter().try_for_each(|it| {
-            self.server.enforce_permissions(connection, &it.get(), Context::Exec)
+        let allowed = transaction.queued.iter().try_for_each(|queued| {
+            self.server.enforce_permissions(connection, &queued.get(), Context::Exec)
         });
         let place = match allowed.and_then(|()| self.partition_of_transaction(&transaction)) {
             Ok(place) => place,
@@ -158,7 +158,7 @@ impl Proxy {
         commands.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         let before = transaction.queued.len() as u32 + 1;
         let alone = if upstream.is_some() { Exclusivity::Exec } else { Exclusivity::No };
-        let is_write = transaction.queued.iter().any(|it| writes(&it.get()));
+        let is_write = transaction.queued.iter().any(|queued| writes(&queued.get()));
         let waiting = PendingCommand { before, alone, extra, is_write, ..self.owe(connection) };
         let place = place.unwrap_or_else(|| self.places.any());
         match upstream {

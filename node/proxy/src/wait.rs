@@ -40,7 +40,7 @@ impl Writes {
     #[inline]
     fn note(&mut self, node: NodeNumber, losses: u32) {
         let new = Written { node, losses, goal: None, is_confirmed: false };
-        match self.0.iter_mut().find(|it| it.node == node) {
+        match self.0.iter_mut().find(|written| written.node == node) {
             Some(known) if known.is_confirmed => *known = new,
             Some(known) => known.goal = None,
             None => self.0.push(new),
@@ -49,11 +49,13 @@ impl Writes {
 
     /// Returns how many replicas of `node` have the writes. A failure is reported only once.
     fn count(&mut self, node: NodeNumber, role: Result<Replication, Error>) -> Result<i64, Error> {
-        let role = role.inspect_err(|_| self.0.retain(|it| it.node != node))?;
-        let mut written = self.0.iter_mut().find(|it| it.node == node);
-        let goal = written.as_mut().map_or(0, |it| *it.goal.get_or_insert(role.offset));
+        let role = role.inspect_err(|_| self.0.retain(|written| written.node != node))?;
+        let mut written = self.0.iter_mut().find(|written| written.node == node);
+        let goal = written.as_mut().map_or(0, |written| *written.goal.get_or_insert(role.offset));
         let count = role.replicas.iter().filter(|(_, offset)| *offset >= goal).count();
-        written.into_iter().for_each(|it| it.is_confirmed |= count > 0);
+        if let Some(written) = written {
+            written.is_confirmed |= count > 0;
+        }
         Ok(count as i64)
     }
 }
@@ -100,18 +102,24 @@ impl Proxy {
     ) -> Result<Vec<(NodeNumber, Address)>, Error> {
         let current = self.places.nodes();
         let node = |number| &self.nodes[usize::from(number)];
-        let is_stale = |it: &mut Written| {
-            node(it.node).losses != it.losses || it.is_confirmed && !current.contains(&it.node)
+        let is_stale = |written: &mut Written| {
+            node(written.node).losses != written.losses
+                || written.is_confirmed && !current.contains(&written.node)
         };
         let writes = &mut client.pending_replies_mut().writes.0;
-        if let Some(lost) = writes.extract_if(.., is_stale).filter(|it| !it.is_confirmed).last() {
+        if let Some(lost) =
+            writes.extract_if(.., is_stale).filter(|written| !written.is_confirmed).last()
+        {
             return Err(Error::text(format!(
                 "ERR WAIT cannot confirm the writes to {}, because a connection to it was lost since",
                 node(lost.node).address
             )));
         }
-        let numbers =
-            if writes.is_empty() { current } else { writes.iter().map(|it| it.node).collect() };
+        let numbers = if writes.is_empty() {
+            current
+        } else {
+            writes.iter().map(|written| written.node).collect()
+        };
         Ok(numbers.into_iter().map(|number| (number, node(number).address.clone())).collect())
     }
 }
@@ -129,8 +137,9 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
         client.with_connection(Proxy::nodes_to_wait_for).ok_or(Error::UNBLOCKED)??;
         let mut counts = Vec::new();
         for ((node, _), role) in nodes.into_iter().zip(roles) {
-            let count =
-                client.with_connection(|_, it| it.pending_replies_mut().writes.count(node, role));
+            let count = client.with_connection(|_, connection| {
+                connection.pending_replies_mut().writes.count(node, role)
+            });
             let count = count.ok_or(Error::UNBLOCKED)??;
             if pause_us == PAUSE_US_MIN && count < wanted {
                 request_acknowledgements(client, node.into());

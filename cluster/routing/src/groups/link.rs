@@ -64,7 +64,7 @@ impl GroupLink {
     }
 
     pub fn put_in_force(&mut self, serial: u64) {
-        while let Some((_, version)) = self.coming.front().filter(|(it, _)| *it <= serial) {
+        while let Some((_, version)) = self.coming.front().filter(|(needed, _)| *needed <= serial) {
             self.in_force = *version;
             self.coming.pop_front();
         }

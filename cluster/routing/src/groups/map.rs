@@ -121,7 +121,7 @@ impl RouteMap {
             Route::Nowhere(reason) => reason == UnroutableReason::Unclaimed,
             route => route != Route::Held,
         };
-        let has_open_slots = self.routes.iter().any(|it| matches!(it, Route::Through { .. }));
+        let has_open_slots = self.routes.iter().any(|route| matches!(route, Route::Through { .. }));
         Slot::all()
             .all(is_known)
             .then(|| Layout { version: self.version.to_string(), has_open_slots })

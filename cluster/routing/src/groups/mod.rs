@@ -225,7 +225,8 @@ impl Machine {
         self.now_ms = now_ms;
         self.out.actions.clear();
         // A group may have lost the map since the last renewal, and this may be the last proxy.
-        let records = self.table.iter().map(|(slot, it)| (slot, scripts::Expected::Older, it));
+        let records =
+            self.table.iter().map(|(slot, record)| (slot, scripts::Expected::Older, record));
         let restore = scripts::change(LEASE_MS, &records.collect::<Vec<_>>());
         for (group, link) in &self.links {
             self.out.ask(*group, restore.clone(), CallPurpose::Tell(*group));

@@ -119,10 +119,13 @@ impl Machine {
         };
         let loads: Option<Vec<SlotLoad>> = Slot::all().map(load).collect();
         let mut moves = Vec::new();
-        for it in balance::rebalance(&loads.ok_or(MoveError::Incomplete)?, &by_index, 0.0) {
-            let ranges = balance::ranges(&it.slots);
-            moves
-                .extend(ranges.map(|(first, last)| (first..=last, groups[it.from], groups[it.to])));
+        for transfer in balance::rebalance(&loads.ok_or(MoveError::Incomplete)?, &by_index, 0.0) {
+            let ranges = balance::ranges(&transfer.slots);
+            moves.extend(
+                ranges.map(|(first, last)| {
+                    (first..=last, groups[transfer.from], groups[transfer.to])
+                }),
+            );
         }
         Ok(moves)
     }

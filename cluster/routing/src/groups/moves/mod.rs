@@ -251,8 +251,8 @@ impl Machine {
             return;
         }
         let mut moves = self.moves.iter();
-        if moves.any(|it| {
-            (it.0, it.2) == (from, MoveStage::Reversing) && self.can_move(from, it.1, it.2)
+        if moves.any(|&(source, to, stage)| {
+            source == from && stage == MoveStage::Reversing && self.can_move(from, to, stage)
         }) {
             // Clients are waiting for the reversing slots, and the current batch may be stuck.
             if mover.batch.as_ref().is_some_and(|batch| !batch.is_closed()) {
@@ -303,7 +303,8 @@ impl Machine {
         });
         let moves: Vec<_> = moves.collect();
         let (stage, to) = moves.iter().map(|(stage, to, ..)| (*stage, *to)).max()?;
-        let slots = moves.iter().filter(|it| (it.0, it.1) == (stage, to));
+        let slots =
+            moves.iter().filter(|(own_stage, target, ..)| *own_stage == stage && *target == to);
         let slots = slots.map(|(_, _, slot, record)| (*slot, *record)).collect();
         Some(Batch { stage, from: group, to, slots })
     }

@@ -104,7 +104,8 @@ impl Machine {
             }
             MoveStep::Advance(_) | MoveStep::Settle => {
                 let place = step.next_place(batch);
-                let Some(arbiter) = batch.slots.values().next().map(|it| it.arbiter()) else {
+                let Some(arbiter) = batch.slots.values().next().map(|record| record.arbiter())
+                else {
                     return;
                 };
                 let slots = batch.slots.iter().map(|(slot, record)| (*slot, *record, place));

@@ -142,7 +142,7 @@ impl World {
         self.clock.trace(|| format!("group {at} fails over, losing all data: {loses_all}"));
         self.is_strict = false;
         self.nodes[at].fail_over(loses_all);
-        self.close_connections(NODE, |it| it.group == at);
+        self.close_connections(NODE, |connection| connection.group == at);
     }
 }
 

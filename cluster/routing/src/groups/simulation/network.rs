@@ -92,7 +92,10 @@ impl World {
 
     /// Closes end `side` of each connection that matches `which`, and notifies the other end.
     pub(super) fn close_connections(&mut self, side: usize, which: impl Fn(&Connection) -> bool) {
-        let open = self.connections.values_mut().filter(|it| !it.is_closed[side] && which(it));
+        let open = self
+            .connections
+            .values_mut()
+            .filter(|connection| !connection.is_closed[side] && which(connection));
         let closed = open.map(|connection| {
             connection.is_closed[side] = true;
             connection.id
@@ -106,14 +109,19 @@ impl World {
     /// partitioned, as TCP retransmission would. Also discards connections that are closed and
     /// empty.
     pub(super) fn release_held(&mut self) {
-        self.connections.retain(|id, it| {
-            if !self.partitions.contains(&(it.proxy, it.group, it.is_machines)) {
-                for (side, pipe) in it.pipes.iter_mut().enumerate() {
+        self.connections.retain(|id, connection| {
+            if !self.partitions.contains(&(
+                connection.proxy,
+                connection.group,
+                connection.is_machines,
+            )) {
+                for (side, pipe) in connection.pipes.iter_mut().enumerate() {
                     let ms = self.random.up_to(self.delay_ms_max);
                     pipe.release(|| self.clock.after(ms, Event::Arrive(*id, side)));
                 }
             }
-            it.is_closed != [true; 2] || it.pipes.iter().any(|pipe| !pipe.in_flight.is_empty())
+            connection.is_closed != [true; 2]
+                || connection.pipes.iter().any(|pipe| !pipe.in_flight.is_empty())
         });
     }
 

@@ -73,15 +73,21 @@ impl World {
             }
             [b"SCAN", cursor, ..] => self.nodes[at].scan(cursor),
             [b"CLIENT", b"LIST"] => {
-                let open =
-                    self.connections.values().filter(|it| it.group == at && !it.is_closed[NODE]);
-                let lines = open.map(|it| format!("id={} name={} age=1\n", it.id, it.name));
+                let open = self
+                    .connections
+                    .values()
+                    .filter(|connection| connection.group == at && !connection.is_closed[NODE]);
+                let lines = open.map(|connection| {
+                    format!("id={} name={} age=1\n", connection.id, connection.name)
+                });
                 Value::Bulk(lines.collect::<String>().into_bytes())
             }
             [b"CLIENT", b"KILL", b"ID", client] => {
                 let client: i64 = number(client);
                 self.clock.trace(|| format!("group {at} kills connection {client}"));
-                self.close_connections(NODE, |it| it.group == at && it.id == client);
+                self.close_connections(NODE, |connection| {
+                    connection.group == at && connection.id == client
+                });
                 Value::Integer(1)
             }
             // GET-IF-PRESENT models GET followed by EXISTS at the source of a move.

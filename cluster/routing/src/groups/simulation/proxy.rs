@@ -124,7 +124,7 @@ impl World {
         self.clock.trace(|| format!("proxy {at} dies"));
         let life = self.proxies[at].life + 1;
         self.proxies[at] = Proxy { life, ..Proxy::default() };
-        self.close_connections(PROXY, |it| it.proxy == at);
+        self.close_connections(PROXY, |connection| connection.proxy == at);
         self.release_held();
     }
 
@@ -200,7 +200,10 @@ impl World {
     ) {
         let place = (to.index(), upstream);
         let id = self.proxies[at].upstreams.get(&place);
-        match id.and_then(|id| self.connections.get(id)).filter(|it| !it.is_closed[PROXY]) {
+        match id
+            .and_then(|id| self.connections.get(id))
+            .filter(|connection| !connection.is_closed[PROXY])
+        {
             Some(&Connection { id, is_ready: true, .. }) => {
                 let ms = self.random.below(2);
                 return self.later(at, ms, ProxyEvent::Write(id, command, expected));
@@ -217,7 +220,7 @@ impl World {
 
     fn write_now(&mut self, at: usize, id: ConnectionId, command: Command, expected: Expected) {
         let number = self.clock.next_serial();
-        match self.connections.get_mut(&id).filter(|it| !it.is_closed[PROXY]) {
+        match self.connections.get_mut(&id).filter(|connection| !connection.is_closed[PROXY]) {
             Some(connection) => connection.expected.push_back((number, expected)),
             None => return self.later(at, 0, ProxyEvent::Failed(expected)),
         }
@@ -244,10 +247,10 @@ impl World {
             ProxyEvent::Try(op) => self.attempt(at, op),
             ProxyEvent::Write(id, command, expected) => self.write_now(at, id, command, expected),
             ProxyEvent::Late(id, number) => {
-                let Some(it) = self.connections.get(&id) else { return };
-                if it.expected.iter().any(|(it, _)| *it == number) {
+                let Some(connection) = self.connections.get(&id) else { return };
+                if connection.expected.iter().any(|(request, _)| *request == number) {
                     // The proxy closes the connection, but commands already sent may still arrive.
-                    let to = group(it.group);
+                    let to = group(connection.group);
                     self.clock
                         .trace(|| format!("proxy {at} abandons connection {id} to group {to}"));
                     self.send(id, NODE, Message::Closed);
@@ -361,7 +364,8 @@ impl World {
 
     fn report_if_drained(&mut self, at: usize) {
         let proxy = &mut self.proxies[at];
-        let serial = proxy.workers.iter().map(|it| it.map.as_ref().map_or(0, |map| map.serial));
+        let serial =
+            proxy.workers.iter().map(|worker| worker.map.as_ref().map_or(0, |map| map.serial));
         let serial = serial.min().unwrap_or(0);
         let is_free = |worker: &Worker| {
             let mut in_flight = worker.in_flight.iter().filter(|(_, count)| **count > 0);

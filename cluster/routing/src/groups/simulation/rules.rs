@@ -11,7 +11,7 @@ impl World {
     fn record(&self, slot: Slot) -> Option<SlotRecord> {
         let stored = self.nodes.iter().filter_map(|node| node.record(slot));
         let known = self.proxies.iter().filter_map(|proxy| proxy.machine.as_ref()?.table.get(slot));
-        stored.max_by_key(|it| it.epoch).or_else(|| known.max_by_key(|it| it.epoch))
+        stored.max_by_key(|record| record.epoch).or_else(|| known.max_by_key(|record| record.epoch))
     }
 
     fn place(&self, key: &[u8]) -> Location {
@@ -73,7 +73,7 @@ impl World {
                 "proxy {at} has requests: {:?}",
                 machine.describe(0)
             );
-            let routes = |it: &Worker| it.routes_to(slot, self.clock.now_ms, owner);
+            let routes = |worker: &Worker| worker.routes_to(slot, self.clock.now_ms, owner);
             ensure!(proxy.workers.iter().all(routes), "proxy {at} misroutes {slot}: {record}");
         }
         Ok(())

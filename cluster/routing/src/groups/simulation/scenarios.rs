@@ -15,7 +15,9 @@ fn settled(proxies: usize) -> World {
 
 impl World {
     fn move_all(&mut self, proxy: usize, to: usize) {
-        self.with(proxy, |it, now_ms| it.move_slots(now_ms, 0..=1023, group(to)).unwrap());
+        self.with(proxy, |machine, now_ms| {
+            machine.move_slots(now_ms, 0..=1023, group(to)).unwrap()
+        });
     }
 
     fn run_until_moved(&mut self) {
@@ -146,8 +148,11 @@ fn grant_a_lease_late(fault: Option<InjectedBug>) {
     world.partitions.insert((1, 1, true));
     let until_ms = |world: &World| world.machine(1).links[&group(0)].until_ms;
     let is_asked = |world: &World| {
-        let mut all = world.connections.values().filter(|it| (it.proxy, it.group) == (1, 0));
-        all.any(|it| it.is_machines && !it.expected.is_empty())
+        let mut all = world
+            .connections
+            .values()
+            .filter(|connection| (connection.proxy, connection.group) == (1, 0));
+        all.any(|connection| connection.is_machines && !connection.expected.is_empty())
     };
     world.step_until(is_asked);
     let before_ms = until_ms(&world);
@@ -317,7 +322,7 @@ fn a_move_to_an_unreachable_group_serves_reads() {
 fn a_move_is_not_reversed_in_part() {
     let mut world = stuck_move(1);
     let number = slot(0).number();
-    world.with(0, |it, now_ms| it.move_slots(now_ms, number..=number, group(0)).unwrap());
+    world.with(0, |machine, now_ms| machine.move_slots(now_ms, number..=number, group(0)).unwrap());
     world.run_ms(LEASE_MS);
     assert_eq!(world.nodes[1].record(slot(0)), world.nodes[1].record(slot(2)));
     world.nodes[1].is_full = false;

@@ -96,11 +96,14 @@ impl World {
             7 | 8 => {
                 let which = [&[true][..], &[false], &[true, false]][random.index(3)];
                 self.clock.trace(|| format!("proxy {proxy} cannot reach group {group}: {which:?}"));
-                self.partitions.extend(which.iter().map(|it| (proxy, group, *it)));
+                self.partitions
+                    .extend(which.iter().map(|is_machines| (proxy, group, *is_machines)));
             }
             9 => {
                 self.clock.trace(|| format!("proxy {proxy} is disconnected from group {group}"));
-                self.close_connections(NODE, |it| it.proxy == proxy && it.group == group);
+                self.close_connections(NODE, |connection| {
+                    connection.proxy == proxy && connection.group == group
+                });
             }
             10 => self.is_migration_blocked = true,
             11 => {

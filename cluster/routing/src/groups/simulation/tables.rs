@@ -40,7 +40,7 @@ fn text(text: &str) -> Value {
 }
 
 fn texts<'a>(all: impl Iterator<Item = &'a String>) -> Value {
-    Value::Array(all.map(|it| text(it)).collect())
+    Value::Array(all.map(|word| text(word)).collect())
 }
 
 fn epoch(record: &str) -> u64 {
