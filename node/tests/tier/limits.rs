@@ -209,12 +209,16 @@ fn transactions_take_turns_to_read_their_values() {
     wait_until_cold(&node, (CLIENTS * KEYS_EACH) as i64);
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.connect()).collect();
     for (client, first) in clients.iter_mut().zip((0..).step_by(KEYS_EACH as usize)) {
+        let numbers = first..first + KEYS_EACH;
+        // This changes nothing, but keeps the values from being read before the transaction begins.
+        let pairs: String = numbers.clone().map(|number| format!(" key:{number} x")).collect();
         // It needs all the values, but its reply is short.
-        run_all(client, &["MULTI", &format!("SUNION{}", key_names(first..first + KEYS_EACH))]);
+        let union = format!("SUNION{}", key_names(numbers));
+        run_all(client, &["MULTI", &format!("MSETNX{pairs}"), &union]);
     }
     clients.iter_mut().for_each(|client| client.send_command(&["EXEC"]));
     for client in &mut clients {
-        assert!(client.read().members()[0].error().starts_with("WRONGTYPE"));
+        assert!(client.read().members()[1].error().starts_with("WRONGTYPE"));
     }
     let peak_bytes = number(&node, "used_memory_peak") as u64;
     assert!(peak_bytes <= MAXMEMORY + 64 * MB, "a peak of {peak_bytes} bytes");
