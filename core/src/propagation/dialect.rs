@@ -5,6 +5,8 @@
 //! dialects. A node therefore keeps its primary's dialect when it is promoted, for the replicas that
 //! still lack that primary's writes.
 
+use ringfort_resp::text::version;
+
 /// The major and minor version of a server or a module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release {
@@ -22,9 +24,7 @@ impl Release {
 
     /// Parses a version such as `7.4.1`.
     pub fn parse(text: &[u8]) -> Option<Release> {
-        let mut numbers = str::from_utf8(text).ok()?.split('.');
-        let major = numbers.next()?.parse().ok()?;
-        let minor = numbers.next()?.parse().ok()?;
+        let [major, minor] = version::parse_release(text)?;
         Some(Release { major, minor })
     }
 }

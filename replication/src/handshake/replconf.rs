@@ -220,12 +220,8 @@ fn flag(value: &[u8]) -> Result<bool, Error> {
 }
 
 fn version(value: &[u8]) -> Result<[u8; 3], Error> {
-    let parse = || {
-        let mut numbers = std::str::from_utf8(value).ok()?.split('.').map(str::parse::<u8>);
-        let version = [numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?];
-        numbers.next().is_none().then_some(version)
-    };
-    parse().ok_or_else(|| Error::text(format!("ERR Unrecognized version format: {}", shown(value))))
+    let unrecognized = || Error::text(format!("ERR Unrecognized version format: {}", shown(value)));
+    ringfort_resp::text::version::parse(value).ok_or_else(unrecognized)
 }
 
 /// Parses the value of `rdb-filter-only`: space-separated words, optionally quoted. Returns whether

@@ -1,4 +1,4 @@
-//! Parsing and formatting of numbers, scores, glob patterns and untrusted words.
+//! Parsing and formatting of numbers, scores, versions, glob patterns and untrusted words.
 
 pub mod glob;
 pub mod long_double;
@@ -7,3 +7,4 @@ pub mod plain;
 pub mod printf;
 pub mod score;
 pub mod utf8;
+pub mod version;
