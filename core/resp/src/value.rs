@@ -56,6 +56,12 @@ impl Value {
     }
 }
 
+/// Returns the value of `name` in a reply of alternating names and values.
+pub fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut pairs = reply.members().chunks_exact(2);
+    pairs.find(|pair| pair[0].bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
+}
+
 /// The size and nesting limits for one reply.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyLimits {

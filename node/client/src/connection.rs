@@ -182,12 +182,6 @@ pub fn attribute<'a>(field: &'a str, name: &str) -> Option<&'a str> {
     field.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Returns the value of `name` in a reply of alternating names and values.
-pub fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a Value> {
-    let mut pairs = reply.members().chunks_exact(2);
-    pairs.find(|pair| pair[0].bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
-}
-
 /// Returns the text of a string reply, or an empty text for other replies.
 pub fn text(reply: &Value) -> Cow<'_, str> {
     String::from_utf8_lossy(reply.bytes().unwrap_or_default())

@@ -8,6 +8,7 @@ mod endpoint;
 pub mod terminal;
 mod transport;
 
-pub use connection::{Connection, Failure, Info, attribute, error_text, field, text};
+pub use connection::{Connection, Failure, Info, attribute, error_text, text};
+pub use ringfort_resp::value::field;
 pub use endpoint::{Access, AccessOptions, Endpoint, is_url};
 pub use ringfort_routing::cluster_slots::Address;

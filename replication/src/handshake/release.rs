@@ -3,6 +3,7 @@
 use ringfort_core::propagation::dialect::{Dialect, Release};
 use ringfort_core::propagation::doubts::Doubts;
 use ringfort_resp::Value;
+use ringfort_resp::value::field;
 
 /// The newest releases of Valkey and its JSON module whose writes are known.
 const VALKEY: Release = Release::new(9, 2);
@@ -65,13 +66,6 @@ fn module_release(module: &Value) -> Option<Release> {
     let Value::Integer(version) = field(module, "ver")? else { return None };
     let version = u32::try_from(*version).ok()?;
     Some(Release::new(version / 10_000, version / 100 % 100))
-}
-
-/// Looks up `name` in a list of alternating names and values.
-fn field<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
-    let is_named = |key: &[u8]| key.eq_ignore_ascii_case(name.as_bytes());
-    let pair = list.members().chunks_exact(2).find(|pair| pair[0].bytes().is_some_and(is_named))?;
-    Some(&pair[1])
 }
 
 #[cfg(test)]
