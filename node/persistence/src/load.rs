@@ -172,6 +172,16 @@ pub(crate) fn known_dialect(name: &[u8]) -> Result<Dialect, PersistenceError> {
     Dialect::named(name).ok_or_else(unknown)
 }
 
+/// The purpose of one pass over an RDB.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoadPass {
+    Load,
+    /// Only validates the RDB, without storing anything.
+    Verify,
+    /// Loads a verified RDB. The old data is gone, so its contents must not fail the load.
+    LoadVerified,
+}
+
 /// Parses an RDB stream and distributes its entries to the workers.
 pub struct Loader {
     number: u64,
@@ -226,8 +236,9 @@ impl Loader {
         cx: &mut impl Context,
         load_guard: &LoadGuard,
         drops_expired: bool,
-        verifies_only: bool,
+        pass: LoadPass,
     ) -> Loader {
+        let verifies_only = pass == LoadPass::Verify;
         let number = load_guard.number;
         lock(&cx.persistence().shared.loading.libraries).clear();
         *lock(&cx.persistence().shared.loading.indexes) = Blueprint::default();
@@ -242,7 +253,11 @@ impl Loader {
                 });
             });
         }
-        let new_reader = if verifies_only { Reader::validating } else { Reader::new };
+        let new_reader = match pass {
+            LoadPass::Load => Reader::new,
+            LoadPass::Verify => Reader::validating,
+            LoadPass::LoadVerified => Reader::after_validation,
+        };
         Loader {
             number,
             reader: Some(new_reader(cx.keyspace().builder())),
@@ -589,7 +604,7 @@ pub enum Duplicates {
 ///
 /// The caller must hold the exclusive right to take a snapshot ([`super::snapshot::interrupt`]),
 /// because a running snapshot would be incomplete. Fails without changing anything if duplicate
-/// keys are refused.
+/// keys are refused, or if functions conflict.
 pub async fn commit<C: Context>(
     cx: &Handle<C>,
     load_guard: &LoadGuard,
@@ -623,6 +638,8 @@ pub(super) async fn commit_with<C: Context>(
         drop_load(&mut *cx.borrow_mut(), load_guard.number);
         return Err(PersistenceError::DuplicateKey);
     }
+    let loaded = take_functions(&*cx.borrow());
+    let loaded = loaded.inspect_err(|_| drop_load(&mut *cx.borrow_mut(), load_guard.number))?;
     let replace = |cx: &mut C| {
         let target = cx
             .persistence_mut()
@@ -637,19 +654,18 @@ pub(super) async fn commit_with<C: Context>(
     let indexes = std::mem::take(&mut *lock(&cx.borrow().persistence().shared.loading.indexes));
     C::load_indexes(cx, locked, indexes).await;
     // Replace the functions too, even if the RDB has none.
-    let (functions, libraries) = {
-        let borrowed = cx.borrow();
-        let shared = &borrowed.persistence().shared;
-        let libraries = std::mem::take(&mut *lock(&shared.loading.libraries));
-        (Arc::clone(borrowed.functions()), libraries)
-    };
-    let loaded = Functions::default()
-        .with(libraries, LibraryPolicy::Flush)
-        .map_err(PersistenceError::LibraryConflict)?;
+    let functions = Arc::clone(cx.borrow().functions());
     let change = facts::begin(&functions).await;
     change.store(loaded);
     inside(&mut *cx.borrow_mut());
     Ok(())
+}
+
+/// Takes the function libraries that the load has read. Fails if their names conflict.
+fn take_functions(cx: &impl Context) -> Result<Functions, PersistenceError> {
+    let libraries = std::mem::take(&mut *lock(&cx.persistence().shared.loading.libraries));
+    let functions = Functions::default().with(libraries, LibraryPolicy::Flush);
+    functions.map_err(PersistenceError::LibraryConflict)
 }
 
 /// Flushes all databases without propagating anything.
@@ -694,7 +710,7 @@ pub async fn open(cx: &Handle<impl Context>, path: &Path) -> Result<Arc<File>, P
     Ok(Arc::new(blocking(cx, move || File::open(path)).await??))
 }
 
-/// Reads an RDB file into new databases that are not served yet or, with `verifies_only`, only
+/// Reads an RDB file into new databases that are not served yet or, with [`LoadPass::Verify`], only
 /// verifies it. `drops_expired` skips expired keys, unless the file has a replication offset.
 /// Returns its replication position and the offset of its end, after which an AOF may have
 /// commands. An error includes the offset in the file.
@@ -703,12 +719,12 @@ pub async fn read_file(
     file: &Arc<File>,
     load_guard: &LoadGuard,
     drops_expired: bool,
-    verifies_only: bool,
+    pass: LoadPass,
 ) -> Result<(StreamPosition, RdbEnd), PersistenceError> {
     /// The number of bytes of an RDB file parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source = RdbSource::new(Arc::clone(file), own_waker(cx));
-    let mut loader = Loader::new(&mut *cx.borrow_mut(), load_guard, drops_expired, verifies_only);
+    let mut loader = Loader::new(&mut *cx.borrow_mut(), load_guard, drops_expired, pass);
     let mut rdb_bytes = None;
     while rdb_bytes.is_none() {
         let piece = source.next().await?;
@@ -726,6 +742,9 @@ pub async fn read_file(
         }
     }
     loader.finish(&mut *cx.borrow_mut())?;
+    if pass == LoadPass::Verify {
+        take_functions(&*cx.borrow())?;
+    }
     let end = source.finish(rdb_bytes.expect("a complete RDB has reported its end")).await?;
     Ok((loader.position, end))
 }

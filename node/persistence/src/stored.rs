@@ -15,7 +15,7 @@ use ringfort_server::Handle;
 use ringfort_server::tasks::blocking_io;
 
 use crate::load::{
-    Duplicates, LoadGuard, commit, commit_with, drop_load, open, read_file, try_begin_load,
+    Duplicates, LoadGuard, LoadPass, commit, commit_with, drop_load, open, read_file, try_begin_load,
 };
 use crate::snapshot::{self, FrozenDataset};
 use crate::{Context, PersistenceError, append_only};
@@ -68,7 +68,7 @@ async fn reload_frozen<C: Context>(
         // This only resets the load counters. Clients wait for the locks, so they need not be
         // rejected.
         shared.begin_loading(None, 0, 0);
-        read_file(cx, &file, load_guard, false, false).await?;
+        read_file(cx, &file, load_guard, false, LoadPass::Load).await?;
         let anew = |_: &mut C| {
             if !saves {
                 // The AOF does not contain this data, so it must start afresh.
@@ -134,7 +134,7 @@ pub async fn load_snapshot(
     shared.loading.total_bytes.store(metadata.len(), Relaxed);
     let file = open(cx, &path).await.map_err(at_fault)?;
     let (position, end) =
-        read_file(cx, &file, load_guard, !follows, false).await.map_err(at_fault)?;
+        read_file(cx, &file, load_guard, !follows, LoadPass::Load).await.map_err(at_fault)?;
     let stored =
         blocking_io(cx, move || append_only::checksum::stored_in_rdb(&file, end.offset)).await;
     let has_checksum =

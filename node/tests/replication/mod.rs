@@ -20,4 +20,5 @@ mod roles;
 mod second_channel;
 mod transactions;
 mod valkey_json;
+mod verified_snapshots;
 mod wait;

@@ -43,6 +43,8 @@ pub(super) struct RdbParser {
     /// Whether the RDB is only checked for validity, so that large values are discarded. See
     /// [`Reader::validating`](super::Reader::validating).
     validates_only: bool,
+    /// See [`Reader::after_validation`](super::Reader::after_validation).
+    is_validated: bool,
 }
 
 /// An RDB entry whose value has only partly arrived.
@@ -142,6 +144,10 @@ pub(super) struct PlainEntry<'a> {
 impl RdbParser {
     pub(super) fn validating() -> RdbParser {
         RdbParser { validates_only: true, ..RdbParser::default() }
+    }
+
+    pub(super) fn after_validation() -> RdbParser {
+        RdbParser { is_validated: true, ..RdbParser::default() }
     }
 
     /// Returns how many further input bytes are known to belong to the partly parsed RDB value, or
@@ -275,6 +281,9 @@ impl RdbParser {
         input: &mut Input<'a>,
         builder: &DecodeContext,
     ) -> Step<'a> {
+        if self.is_validated {
+            decoder.merge_duplicates();
+        }
         let kept_from = input.position();
         let value = decoder.resume(input, builder, &self.templates);
         if let Err(DecodeError::CutShort { needs }) = value {

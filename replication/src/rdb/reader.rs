@@ -78,6 +78,12 @@ impl Reader {
         Reader { frame: RdbParser::validating(), ..Reader::new(builder) }
     }
 
+    /// Creates a reader for an RDB that [`Reader::validating`] has accepted. It merges the
+    /// duplicate elements that validation has missed, instead of failing.
+    pub fn after_validation(builder: DecodeContext) -> Self {
+        Reader { frame: RdbParser::after_validation(), ..Reader::new(builder) }
+    }
+
     /// Appends RDB input for parsing. Copies `bytes`, and occasionally also moves the unread part
     /// of the buffer.
     pub fn push(&mut self, bytes: &[u8]) {

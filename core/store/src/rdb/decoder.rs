@@ -93,8 +93,8 @@ impl ValueDecoder {
     }
 
     /// Frees the elements decoded so far, for a caller that only validates the input. The result
-    /// is then not the value, and may be [`DecodeError::Empty`]. Checks that compare a later
-    /// element with a discarded one, such as that for duplicates, are lost.
+    /// is then not the value, and may be [`DecodeError::Empty`]. A later duplicate of a
+    /// discarded member or field goes unnoticed; see [`ValueDecoder::merge_duplicates`].
     pub fn discard_elements(&mut self) {
         match &mut self.partial {
             PartialValue::String(string) => string.discard_elements(),
@@ -105,6 +105,20 @@ impl ValueDecoder {
             PartialValue::Stream(stream) => stream.discard_elements(),
             // Its fields can only be validated together.
             PartialValue::Extension(_) => {}
+        }
+    }
+
+    /// Accepts the duplicates that [`ValueDecoder::discard_elements`] hides, so that a value which
+    /// has passed validation always loads. The last score or value of a duplicate wins.
+    pub fn merge_duplicates(&mut self) {
+        match &mut self.partial {
+            PartialValue::Set(set) => set.merges_duplicates = true,
+            PartialValue::SortedSet(set) => set.merges_duplicates = true,
+            PartialValue::Hash(hash) => hash.merge_duplicates(),
+            PartialValue::String(_)
+            | PartialValue::List(_)
+            | PartialValue::Stream(_)
+            | PartialValue::Extension(_) => {}
         }
     }
 

@@ -224,6 +224,10 @@ impl HashDecoder {
     pub(super) fn discard_elements(&mut self) {
         self.fields = Fields::new(self.fields.at);
     }
+
+    pub(super) fn merge_duplicates(&mut self) {
+        self.fields.merges_duplicates = true;
+    }
 }
 
 /// Decodes an RDB hash that is stored as one string: a zipmap, a ziplist, or a listpack with or
@@ -284,11 +288,12 @@ struct Fields {
     at: usize,
     packed: Vec<u8>,
     large: Option<Box<Hash>>,
+    merges_duplicates: bool,
 }
 
 impl Fields {
     fn new(at: usize) -> Fields {
-        Fields { at, packed: listpack::new_empty().to_vec(), large: None }
+        Fields { at, packed: listpack::new_empty().to_vec(), large: None, merges_duplicates: false }
     }
 
     /// Starts in the large encoding if `count` fields exceed the limit for a listpack. The count is
@@ -338,7 +343,7 @@ impl Fields {
         }
         let expiry = expire_at.map_or(FieldExpiry::Clear, FieldExpiry::At);
         let is_new = hash.set(hasher, hasher.hash(name), name, value, expiry);
-        if is_new { Ok(()) } else { Err(self.duplicate()) }
+        if is_new || self.merges_duplicates { Ok(()) } else { Err(self.duplicate()) }
     }
 
     fn become_large(&mut self, builder: &DecodeContext) -> Result<(), DecodeError> {

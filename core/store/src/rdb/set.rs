@@ -79,6 +79,7 @@ pub(super) struct SetDecoder {
     /// The partly decoded set: the members that earlier calls read before the RDB input ran out.
     set: Option<Collection>,
     members: Repeat,
+    pub(super) merges_duplicates: bool,
 }
 
 impl SetDecoder {
@@ -122,7 +123,8 @@ impl SetDecoder {
             if !set.has_room() {
                 return Err(Input::malformed(start, "set is too large"));
             }
-            if set.add(Element::of(&member)) { Ok(()) } else { Err(twice(start)) }
+            let is_new = set.add(Element::of(&member));
+            if is_new || self.merges_duplicates { Ok(()) } else { Err(twice(start)) }
         });
         if let Err(error) = result {
             self.set = Some(set.finish());

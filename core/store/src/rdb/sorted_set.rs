@@ -105,6 +105,7 @@ pub(super) struct SortedSetDecoder {
     small_bytes: Vec<u8>,
     small_pairs: Vec<(Range<usize>, f64)>,
     large: Option<Box<SortedSet>>,
+    pub(super) merges_duplicates: bool,
 }
 
 impl SortedSetDecoder {
@@ -136,14 +137,15 @@ impl SortedSetDecoder {
         builder: &DecodeContext,
         mut parse_score: impl FnMut(&mut Input) -> Result<f64, DecodeError>,
     ) -> Result<Collection, DecodeError> {
-        let SortedSetDecoder { pairs, small_bytes, small_pairs, large } = self;
+        let SortedSetDecoder { pairs, small_bytes, small_pairs, large, merges_duplicates } = self;
         let DecodeContext { hasher, limits } = builder;
         let twice = || Input::malformed(start, "duplicate sorted set member");
         let add = |set: &mut SortedSet, member: &[u8], score: f64| {
             if !set.has_room() {
                 return Err(Input::malformed(start, "sorted set is too large"));
             }
-            if set.set(hasher, member, score).is_some() { Err(twice()) } else { Ok(()) }
+            let is_new = set.set(hasher, member, score).is_none();
+            if is_new || *merges_duplicates { Ok(()) } else { Err(twice()) }
         };
         let count = pairs.count(input)?;
         if count == 0 {

@@ -58,7 +58,8 @@ pub fn type_byte(stream: &Stream, format: Format) -> u8 {
 pub(super) struct StreamDecoder {
     stream: Stream,
     nodes: Repeat,
-    has_discarded_nodes: bool,
+    /// The highest ID in the nodes that were discarded, if there were any.
+    discarded_to: Option<StreamId>,
     counters: Option<()>,
     groups: Repeat,
     group: Option<GroupDecoder>,
@@ -72,9 +73,9 @@ impl StreamDecoder {
         input: &mut Input,
     ) -> Result<Collection, DecodeError> {
         let stream = &mut self.stream;
-        self.nodes.run(input, |input| parse_node(input, stream))?;
+        self.nodes.run(input, |input| parse_node(input, stream, self.discarded_to))?;
         once(&mut self.counters, input, |input| {
-            parse_counters(type_byte, input, stream, self.has_discarded_nodes)
+            parse_counters(type_byte, input, stream, self.discarded_to)
         })?;
         self.groups.run(input, |input| {
             once(&mut self.group, input, |input| GroupDecoder::begin(type_byte, input, stream))?
@@ -92,42 +93,46 @@ impl StreamDecoder {
         Ok(Collection::Large(LargeValue::Stream(Box::new(std::mem::take(stream)))))
     }
 
-    /// Frees the stream decoded so far. The current group is kept, because its consumers are
-    /// validated against its pending entries.
+    /// Frees the nodes decoded so far. The groups are kept, because their names must differ, and
+    /// their consumers are validated against their pending entries.
     pub(super) fn discard_elements(&mut self) {
-        self.has_discarded_nodes |= !self.stream.log.is_empty();
-        self.stream = Stream::default();
+        let log = std::mem::take(&mut self.stream.log);
+        let last_key = log.nodes().map(|(key, _)| key).max();
+        self.discarded_to = self.discarded_to.max(last_key).max(log.last_live_id());
     }
 }
 
-fn parse_node(input: &mut Input, stream: &mut Stream) -> Result<(), DecodeError> {
+fn parse_node(input: &mut Input, stream: &mut Stream, discarded_to: Option<StreamId>) -> Result<(), DecodeError> {
     let at = input.position();
     let key = string::parse_bytes(input)?;
     let key: [u8; 16] =
         (*key).try_into().map_err(|_| Input::malformed(at, "stream node key is not a valid ID"))?;
     let node = string::parse_bytes(input)?.into_owned();
-    let pushed = stream.log.push_node(StreamId::from_bytes(key), node);
-    pushed.map_err(|_| Input::malformed(at, "corrupt stream node"))
+    let key = StreamId::from_bytes(key);
+    if Some(key) <= discarded_to || stream.log.push_node(key, node).is_err() {
+        return Err(Input::malformed(at, "corrupt stream node"));
+    }
+    Ok(())
 }
 
 /// Reads the stream's length, last ID and counters. A non-zero length without entries is an error,
-/// unless the caller dropped the nodes (`has_discarded_nodes`). It only assigns fields, so it can
+/// unless the caller dropped the nodes (`discarded_to`). It only assigns fields, so it can
 /// be retried after incomplete input.
 fn parse_counters(
     type_byte: u8,
     input: &mut Input,
     stream: &mut Stream,
-    has_discarded_nodes: bool,
+    discarded_to: Option<StreamId>,
 ) -> Result<(), DecodeError> {
     let log = &mut stream.log;
     let at = input.position();
     let len = length::parse_plain(input)?;
-    if len > 0 && log.is_empty() && !has_discarded_nodes {
+    if len > 0 && log.is_empty() && discarded_to.is_none() {
         return Err(Input::malformed(at, "stream has a non-zero length but no entries"));
     }
     let at = input.position();
     log.last_id = parse_id(input)?;
-    if log.last_live_id().is_some_and(|id| id > log.last_id) {
+    if log.last_live_id().max(discarded_to).is_some_and(|id| id > log.last_id) {
         return Err(Input::malformed(at, "stream has entries after its last ID"));
     }
     if type_byte >= type_byte::STREAM_2 {

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_config::DisklessLoad;
 use ringfort_persistence::PersistenceError;
 use ringfort_persistence::file_sink::{FileResult, FileSink};
-use ringfort_persistence::load::{LoadGuard, Loader, drop_load, try_begin_load};
+use ringfort_persistence::load::{LoadGuard, LoadPass, Loader, drop_load, try_begin_load};
 use ringfort_process::temporary_files;
 use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::history::SyncPoint;
@@ -306,7 +306,7 @@ pub(super) fn begin_sync(
     if is_parsed {
         shared.persistence.begin_loading(loading_mode, 0, cx.now().wall_ms / 1000);
     }
-    let loader = is_parsed.then(|| Loader::new(cx, &load_guard, false, false));
+    let loader = is_parsed.then(|| Loader::new(cx, &load_guard, false, LoadPass::Load));
     let receive = Receive { load_guard, loader, file: (!is_diskless).then(|| new_file(cx, load)) };
     let is_interleaved = matches!(framing, Framing::Interleaved(_));
     if is_interleaved {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use ringfort_apply::applier::Applier;
 use ringfort_core::propagation::dialect::Dialect;
 use ringfort_persistence::append_only::rewrite::rewrite_if_due;
-use ringfort_persistence::load::{self, Duplicates, LoadGuard, Loader, StreamPosition};
+use ringfort_persistence::load::{self, Duplicates, LoadGuard, LoadPass, Loader, StreamPosition};
 use ringfort_persistence::{PersistenceError, snapshot, stored};
 use ringfort_replication::history::SyncPoint;
 use ringfort_resp::log_text;
@@ -181,7 +181,7 @@ async fn verify(
     path: &Path,
 ) -> Result<Arc<std::fs::File>, PersistenceError> {
     let file = load::open(cx, path).await?;
-    load::read_file(cx, &file, load_guard, false, true).await?;
+    load::read_file(cx, &file, load_guard, false, LoadPass::Verify).await?;
     Ok(file)
 }
 
@@ -228,7 +228,7 @@ async fn replace_data(
     shared.persistence.begin_loading(Some(Cause::Loading), bytes, now_s);
     shared.history.update(|it| it.begin_replacing());
     load::empty_data(cx).await;
-    match load::read_file(cx, file, load_guard, false, false).await {
+    match load::read_file(cx, file, load_guard, false, LoadPass::LoadVerified).await {
         Ok((position, _)) => {
             take_over(cx, load_guard, Duplicates::KeepLast, &position, point).await
         }

@@ -36,7 +36,7 @@ use crate::append_only::output::IncrementWriter;
 use crate::append_only::rewrite::Rewrite;
 use crate::append_only::{AofDirectory, checksum, open_append_only};
 use crate::file_source::FileSource;
-use crate::load::{self, Duplicates, try_begin_load};
+use crate::load::{self, Duplicates, LoadPass, try_begin_load};
 use crate::{Context, PersistenceError, snapshot, stored};
 
 /// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
@@ -180,7 +180,7 @@ async fn load_one(
     let mut from = 0;
     if scan::begins_with_rdb(&head) {
         ringfort_server::notice!("The AOF starts with an RDB snapshot");
-        let (position, end) = load::read_file(cx, &file, load_guard, false, false).await?;
+        let (position, end) = load::read_file(cx, &file, load_guard, false, LoadPass::Load).await?;
         from = end.offset;
         cx.borrow().history().update(|it| it.load_dialect(position.dialect()));
         replace_file_doubts(&*cx.borrow(), position.doubts());
