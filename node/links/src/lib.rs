@@ -57,11 +57,13 @@ pub use peers::Peers;
 use ringfort_apply::history::History;
 use ringfort_cluster::id::NodeId;
 use ringfort_config::Config;
-use ringfort_core::propagation::dialect::Dialect;
+use ringfort_core::propagation::dialect::Release as RedisRelease;
 use ringfort_engine::{KeyAccess, Prepared};
 use ringfort_replication::append_only::marks::Mark;
 use ringfort_replication::barrier::OutputBarrier;
 use ringfort_replication::failover::Failover;
+use ringfort_replication::handshake::PrimaryFacts;
+use ringfort_replication::identity::Replid;
 pub use ringfort_replication::primary::ReplicaStage;
 use ringfort_replication::replica::Follower;
 use ringfort_replication::synchronous::{Record, Slots, Ticket};
@@ -223,8 +225,12 @@ pub struct Replication {
     /// The second connection to the primary, which receives only a snapshot.
     channel_index: Option<ConnectionId>,
     incoming: Option<Box<link::IncomingSync>>,
-    /// The dialect that the last handshake has found.
-    primary_dialect: Option<Dialect>,
+    /// What the last handshake has found.
+    primary: PrimaryFacts,
+    /// The release that the last full sync's snapshot has named, and its primary's replication ID.
+    snapshot_writer: Option<(Replid, RedisRelease)>,
+    /// A connection to the primary has ended at CONFIG GET since the link was last up.
+    skips_settings: bool,
     /// The records in the commands that have been applied, but are not in the log yet.
     records: Vec<Record>,
 }
@@ -245,7 +251,9 @@ impl Replication {
             link_index: None,
             channel_index: None,
             incoming: None,
-            primary_dialect: None,
+            primary: PrimaryFacts::default(),
+            snapshot_writer: None,
+            skips_settings: false,
             records: Vec::new(),
         }
     }

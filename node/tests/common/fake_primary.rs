@@ -60,6 +60,16 @@ pub enum MockPsyncReply {
     KeepOpen(Vec<u8>),
 }
 
+/// How the mock primary answers CONFIG GET.
+#[derive(Clone, Copy)]
+pub enum MockSettings {
+    Refuse,
+    /// It closes the connection.
+    Close,
+    /// It lists these directives and values, and has RedisBloom 8.8.
+    Report(&'static [&'static str]),
+}
+
 /// The arguments of PSYNC: replication ID and offset.
 pub type PsyncArguments = (String, i64);
 type Script = Box<dyn FnMut(usize, &PsyncArguments) -> MockPsyncReply + Send>;
@@ -70,6 +80,7 @@ pub struct Info {
     asked: AtomicUsize,
     /// If set, the handshake is that of this release of Redis, and otherwise Valkey's.
     redis_version: Mutex<Option<&'static str>>,
+    settings: Mutex<MockSettings>,
 }
 
 /// A mock primary with scripted PSYNC replies. It stops when dropped.
@@ -96,6 +107,7 @@ impl FakePrimary {
             replid: Mutex::new(REPLID.to_owned()),
             asked: AtomicUsize::new(0),
             redis_version: Mutex::new(None),
+            settings: Mutex::new(MockSettings::Refuse),
         });
         let their_info = Arc::clone(&info);
         let (their_asked, their_link, their_stop) =
@@ -144,6 +156,10 @@ impl FakePrimary {
         *self.info.redis_version.lock().unwrap() = Some(version);
     }
 
+    pub fn answer_settings(&self, settings: MockSettings) {
+        *self.info.settings.lock().unwrap() = settings;
+    }
+
     /// Sends replication stream bytes to the connected replica.
     pub fn send(&self, bytes: &[u8]) {
         let mut link = self.link.lock().unwrap();
@@ -186,9 +202,20 @@ fn serve(
     let mut reader = BufReader::new(stream.try_clone()?);
     while let Some(words) = read_command(&mut reader)? {
         let redis_version = *info.redis_version.lock().unwrap();
+        let settings = *info.settings.lock().unwrap();
         match words[0].to_ascii_uppercase().as_str() {
             "REPLCONF" if redis_version.is_some() && words[1] == "version" => {
                 stream.write_all(b"-ERR Unrecognized REPLCONF option: version\r\n")?;
+            }
+            "CONFIG" => match settings {
+                MockSettings::Refuse => stream.write_all(b"-NOPERM no\r\n")?,
+                MockSettings::Close => return Ok(()),
+                MockSettings::Report(directives) => stream.write_all(&frame(directives))?,
+            },
+            "HELLO" if matches!(settings, MockSettings::Report(_)) => {
+                let modules = "*1\r\n*4\r\n+name\r\n+bf\r\n+ver\r\n:80800\r\n";
+                let version = redis_version.unwrap_or_default();
+                write!(stream, "*4\r\n+version\r\n+{version}\r\n+modules\r\n{modules}")?;
             }
             "HELLO" => stream.write_all(&frame(&["version", redis_version.unwrap_or_default()]))?,
             "PING" => stream.write_all(b"+PONG\r\n")?,

@@ -5,20 +5,25 @@ use super::valkey_json::{link, primary_with, valkey_snapshot};
 use crate::common::append_only::{appending, assert_survives_a_kill, rewrite, run_all};
 use crate::common::check::CheckDirectory;
 use crate::common::client::{frame, words};
-use crate::common::fake_primary::{FakePrimary, snapshot, wait_for_offset};
+use crate::common::fake_primary::{FakePrimary, MockSettings, snapshot, wait_for_offset};
 use crate::common::replication::{
     Server, assert_same_data, offset, promote, replica_of, wait_until_caught_up,
 };
 use crate::common::{Node, Reply, eventually};
 
-fn frames(lines: &[&str]) -> Vec<u8> {
+pub fn frames(lines: &[&str]) -> Vec<u8> {
     lines.iter().flat_map(|line| frame(&words(line))).collect()
 }
 
-fn send(primary: &FakePrimary, replica: &Node, bytes: &[u8]) {
+pub fn send(primary: &FakePrimary, replica: &Node, bytes: &[u8]) {
     let end = offset(replica) + bytes.len() as i64;
     primary.send(bytes);
     wait_for_offset(replica, end);
+}
+
+pub fn reconnect(primary: &FakePrimary) {
+    primary.cut();
+    eventually("the replica links again", || primary.link.lock().unwrap().as_ref().map(drop));
 }
 
 fn emptying(key: &str) -> Vec<u8> {
@@ -29,7 +34,7 @@ fn exists(node: &Node, key: &str) -> bool {
     node.connect().call(&["EXISTS", key]) == Reply::Integer(1)
 }
 
-fn redis(version: &'static str) -> FakePrimary {
+pub fn redis(version: &'static str) -> FakePrimary {
     let primary = primary_with(snapshot());
     primary.become_redis(version);
     primary
@@ -47,8 +52,7 @@ fn an_emptied_document_follows_the_primarys_release() {
     send(&primary, &replica, &emptying("rewritten"));
 
     primary.become_redis("8.2.1");
-    primary.cut();
-    eventually("the replica links again", || primary.link.lock().unwrap().as_ref().map(drop));
+    reconnect(&primary);
     send(&primary, &replica, &emptying("upgraded"));
     let keys = ["stack", "rewritten", "upgraded"];
     assert_eq!(keys.map(|key| exists(&replica, key)), [true, true, false]);
@@ -102,6 +106,31 @@ fn a_primary_that_refuses_hello_has_the_dialect_of_its_snapshot() {
     link(&replica, &primary);
     send(&primary, &replica, &emptying("k"));
     assert!(exists(&replica, "k"));
+}
+
+/// Regression: a primary whose snapshot names Redis 8.8 is not doubted, also after a reconnect.
+#[test]
+fn a_primary_that_refuses_hello_is_not_taken_for_a_later_release() {
+    let primary = primary_with(aof(&[("redis-ver", "8.8.0")], &[]));
+    primary.become_redis("");
+    let replica = Server::Ours(2).node();
+    link(&replica, &primary);
+    send(&primary, &replica, &frames(&["JSON.SET k $ {}", "JSON.SET k $.a.b 1"]));
+    reconnect(&primary);
+    send(&primary, &replica, &frames(&["JSON.SET k $.a.b 2"]));
+    assert_eq!(primary.asked().len(), 2);
+}
+
+/// Regression: a primary that closes the connection at CONFIG GET is followed, with the doubt.
+#[test]
+fn a_primary_may_close_the_connection_at_config_get() {
+    let primary = redis("8.12.0");
+    primary.answer_settings(MockSettings::Close);
+    let mut replica = Server::Ours(2).node();
+    link(&replica, &primary);
+    send(&primary, &replica, &frames(&["JSON.SET k $ {}"]));
+    primary.send(&frames(&["JSON.SET k $.a.b 1"]));
+    assert!(replica.wait_for_log("json-auto-create-deep-paths"));
 }
 
 /// Regression: the AOF of a later Redis does not load without a write that it may have made.

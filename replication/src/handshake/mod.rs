@@ -8,6 +8,7 @@ mod release;
 mod replconf;
 mod replica;
 
+pub use release::PrimaryFacts;
 pub use replconf::{ReplconfOption, ReplconfRequest, ReplicaCapabilities, parse_replconf};
 pub use replica::{
     Handshake, HandshakeError, HandshakeOutcome, ReplicaHandshakeConfig, SyncRequest,

@@ -39,6 +39,8 @@ pub struct ReplicaCapabilities {
     pub quorum: bool,
     /// The replica knows the names of the dialects of earlier Redis releases.
     pub redis_dialects: bool,
+    /// The replica reads the stream's filter defaults after the name of its dialect.
+    pub filter_defaults: bool,
 }
 
 impl ReplicaCapabilities {
@@ -62,7 +64,7 @@ impl ReplicaCapabilities {
         self.by_name().map(|(name, is_set)| is_set.then_some(name)).into_iter().flatten()
     }
 
-    fn by_name(&mut self) -> [(&'static str, &mut bool); 8] {
+    fn by_name(&mut self) -> [(&'static str, &mut bool); 9] {
         [
             ("eof", &mut self.eof),
             ("psync2", &mut self.psync2),
@@ -72,6 +74,7 @@ impl ReplicaCapabilities {
             ("ringfort-rdb-14", &mut self.rdb_14),
             ("ringfort-quorum", &mut self.quorum),
             ("ringfort-redis-dialects", &mut self.redis_dialects),
+            ("ringfort-filter-defaults", &mut self.filter_defaults),
         ]
     }
 }

@@ -20,7 +20,7 @@
 //! The reply to `REPLCONF version` tells the [`Dialect`] of the stream: Valkey replies `+OK`, and
 //! Ringfort with the dialect's name. Redis rejects that option. Redis and Valkey are then asked for
 //! their release with HELLO, which unlike INFO needs no permission. That, and some of Redis's
-//! directives, determine the [`Doubts`] about the stream.
+//! directives, determine the other [`PrimaryFacts`].
 //!
 //! The socket, timeouts and acting on the outcome are up to the caller.
 //!
@@ -30,12 +30,11 @@
 use std::collections::VecDeque;
 
 use ringfort_core::propagation::dialect::Dialect;
-use ringfort_core::propagation::doubts::Doubts;
 use ringfort_resp::log_text;
 use ringfort_resp::text::number::parse_integer;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 
-use super::{ReplicaCapabilities, release};
+use super::{PrimaryFacts, ReplicaCapabilities, release};
 use crate::identity::Replid;
 use crate::interleaved::{ResumePoint, Token};
 use crate::synchronous::{Ticket, Words};
@@ -180,8 +179,8 @@ pub struct Handshake {
     awaited: VecDeque<Command>,
     send: Vec<u8>,
     outcome: Option<HandshakeOutcome>,
-    dialect: Option<Dialect>,
-    doubts: Doubts,
+    primary: PrimaryFacts,
+    skips_settings: bool,
     /// Parses the replies that are not a line.
     parser: ReplyParser,
 }
@@ -194,8 +193,8 @@ impl Handshake {
             awaited: VecDeque::new(),
             send: Vec::new(),
             outcome: None,
-            dialect: None,
-            doubts: Doubts::empty(),
+            primary: PrimaryFacts::default(),
+            skips_settings: false,
             parser: ReplyParser::new(HELLO_LIMITS),
         };
         handshake.command(Command::Ping, &["PING"]);
@@ -221,15 +220,18 @@ impl Handshake {
         self.outcome.take()
     }
 
-    /// Returns the dialect of the primary's stream, once there is an outcome. It is `None` if the
-    /// primary refuses HELLO.
-    pub fn dialect(&self) -> Option<Dialect> {
-        self.dialect
+    /// Leaves out CONFIG GET, for a primary that closes the connection instead of answering it.
+    pub fn skip_settings(&mut self) {
+        self.skips_settings = true;
     }
 
-    /// Returns how the primary may differ from that dialect, once there is an outcome.
-    pub fn doubts(&self) -> Doubts {
-        self.doubts
+    pub fn awaits_settings(&self) -> bool {
+        self.awaited.front() == Some(&Command::Settings)
+    }
+
+    /// Returns what the primary has told about its writes, once there is an outcome.
+    pub fn primary(&self) -> PrimaryFacts {
+        self.primary
     }
 
     /// Returns the name of the replication handshake command whose reply is pending, or `None` once
@@ -276,14 +278,12 @@ impl Handshake {
     /// Handles the reply to HELLO or CONFIG GET.
     fn handle_description(&mut self, to: Command, reply: &Value) {
         if to == Command::Settings {
-            self.doubts = release::with_settings(self.doubts, reply);
-        } else if self.dialect == Some(Dialect::Valkey) {
-            self.doubts = release::of_valkey(reply);
+            self.primary.handle_settings(reply);
+        } else if self.primary.dialect == Some(Dialect::Valkey) {
+            self.primary = PrimaryFacts::of_valkey(reply);
         } else {
-            let facts = release::of_redis(reply);
-            self.dialect = facts.dialect;
-            self.doubts = facts.doubts;
-            if facts.has_settings {
+            self.primary = PrimaryFacts::of_redis(reply);
+            if self.primary.needs_settings() && !self.skips_settings {
                 self.command(Command::Settings, &release::SETTINGS_REQUEST);
             }
         }
@@ -329,14 +329,14 @@ impl Handshake {
                 if name == VERSION && is_error {
                     self.command(Command::Hello, &["HELLO", "2"]);
                 } else if name == VERSION && line == b"+OK" {
-                    self.dialect = Some(Dialect::Valkey);
+                    self.primary.dialect = Some(Dialect::Valkey);
                     // Only a caller that knows about releases has a use for the answer.
                     if self.config.offers.redis_dialects {
                         self.command(Command::Hello, &["HELLO", "2"]);
                     }
                 } else if name == VERSION {
                     let unknown = || HandshakeError::UnknownDialect(text());
-                    self.dialect = Some(Dialect::named(&line[1..]).ok_or_else(unknown)?);
+                    self.primary = PrimaryFacts::of_ringfort(&line[1..]).ok_or_else(unknown)?;
                 }
                 if self.awaited.is_empty() {
                     self.ask();

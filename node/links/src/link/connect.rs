@@ -8,7 +8,7 @@ use ringfort_core::propagation::doubts::Doubts;
 use ringfort_net::Stream;
 use ringfort_replication::bulk::BulkReader;
 use ringfort_replication::handshake::{
-    Handshake, HandshakeError, HandshakeOutcome, ReplicaCapabilities, ReplicaHandshakeConfig,
+    Handshake, HandshakeError, HandshakeOutcome, PrimaryFacts, ReplicaCapabilities, ReplicaHandshakeConfig,
     SyncRequest,
 };
 use ringfort_replication::identity::Replid;
@@ -46,6 +46,10 @@ impl PendingHandshake {
     /// Returns false if the connection has asked for the log of a snapshot that was not installed.
     fn is_at_joined_point(&self, history: &History) -> bool {
         self.joined.is_none_or(|point| point == (history.identity().replid(), history.log.end()))
+    }
+
+    pub(super) fn awaits_settings(&self) -> bool {
+        self.handshake.awaits_settings()
     }
 
     /// Returns how many bytes of `data` belong to the handshake.
@@ -192,6 +196,9 @@ fn attach(
     session.caller.is_primary = true;
     let is_synchronous = config.ticket.is_some();
     let mut handshake = Handshake::new(config);
+    if cx.replication().skips_settings {
+        handshake.skip_settings();
+    }
     let output = handshake.poll_send().unwrap_or_default();
     let pending = PendingHandshake {
         handshake,
@@ -225,8 +232,7 @@ pub(super) fn advance_handshake<C: Context>(
     link.output.extend(pending.handshake.poll_send().unwrap_or_default());
     let Some(outcome) = pending.handshake.poll_outcome() else { return Some(used) };
     update_follower(cx, |follower, _| follower.handle_accepted());
-    cx.replication_mut().primary_dialect = pending.handshake.dialect();
-    set_primary_doubts(cx, pending.handshake.doubts());
+    note_primary(cx, pending.handshake.primary());
     let bulk = || Framing::Bulk(BulkReader::new());
     link.phase = match outcome {
         // A small snapshot may have been installed already.
@@ -298,6 +304,17 @@ pub(super) fn advance_handshake<C: Context>(
     Some(used)
 }
 
+fn note_primary(cx: &mut impl Context, primary: PrimaryFacts) {
+    cx.replication_mut().primary = primary;
+    set_primary_doubts(cx, primary.doubts);
+    if primary.hides_filter_defaults {
+        ringfort_server::warning!(
+            "The primary does not answer CONFIG GET. If it sets a bf- or cf- directive, new Bloom \
+             and cuckoo filters may differ on this replica: grant the replica's user +config|get"
+        );
+    }
+}
+
 fn is_channel(cx: &impl Context, index: ConnectionId) -> bool {
     cx.replication().channel_index == Some(index)
 }
@@ -328,8 +345,12 @@ fn join_main(cx: &mut impl Context, replid: Replid, offset: u64, client_id: u64)
 fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
     ringfort_server::notice!("{}", log_text::PARTIAL_RESYNC);
     let shared = Arc::clone(&cx.replication().shared);
-    let dialect = cx.replication().primary_dialect;
-    let changes = shared.history.update(|it| it.continue_stream(replid, dialect));
+    let primary = cx.replication().primary;
+    let changes = shared.history.update(|history| history.continue_stream(replid, primary.dialect));
+    // A primary that has restarted, perhaps as another release, has a new ID.
+    let current = shared.history.identity().replid();
+    let writer = cx.replication().snapshot_writer.filter(|(replid, _)| *replid == current);
+    set_primary_doubts(cx, primary.doubts_given(writer.map(|(_, release)| release)));
     // The doubts about the writer of the AOF's base must not refuse what this link accepts.
     if !replace_file_doubts(cx, Doubts::empty()).is_empty() {
         shared.history.log.annotate_aof(shared.history.dialect().annotation());

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ringfort_apply::applier::Applier;
+use ringfort_apply::history::set_primary_doubts;
 use ringfort_core::propagation::dialect::Dialect;
 use ringfort_persistence::append_only::rewrite::rewrite_if_due;
 use ringfort_persistence::load::{self, Duplicates, LoadGuard, LoadPass, Loader, StreamPosition};
@@ -256,7 +257,8 @@ async fn take_over(
         }
         shared.persistence.aof().close();
         // Only the handshake tells an earlier Redis from Ringfort, whose RDB names such a release.
-        let announced = match cx.replication().primary_dialect {
+        let primary = cx.replication().primary;
+        let announced = match primary.dialect {
             Some(dialect) if dialect.is_earlier_redis() => Some(dialect),
             Some(_) => None,
             // The primary has refused HELLO, as Redis 6.0 does to a user without that permission.
@@ -264,6 +266,8 @@ async fn take_over(
         };
         let dialect = position.named_dialect.or(announced).unwrap_or_default();
         shared.history.update(|it| it.install_sync(point, dialect, shared.synchronous.is_member()));
+        set_primary_doubts(cx, primary.doubts_given(position.writer));
+        cx.replication_mut().snapshot_writer = position.writer.map(|writer| (point.replid, writer));
         if position.has_diverged {
             shared.history.note_local_write();
         }

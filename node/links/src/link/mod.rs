@@ -238,6 +238,7 @@ fn become_streaming<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     link.timer.handle_input(now_ms);
     connection.parser_mut().restart();
     adopt_dialect(cx);
+    cx.replication_mut().skips_settings = false;
     update_follower(cx, |follower, _| follower.handle_streaming());
     match stream_database(cx) {
         Ok(database) => connection.session_mut().database = database,
@@ -457,6 +458,14 @@ pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     if link.is_streaming() {
         cx.replication_mut().records.clear();
     }
+    // A proxy in front of the primary may close the connection instead of refusing the command.
+    if matches!(&link.phase, LinkPhase::Handshake(pending) if pending.awaits_settings())
+        && cx.replication().shared.follower().is_following()
+    {
+        ringfort_server::warning!("The primary has not answered CONFIG GET. Retrying without it");
+        cx.replication_mut().skips_settings = true;
+        update_follower(cx, |follower, _| follower.reconnect_at_once());
+    }
     if cx.replication().link_index != Some(connection.index()) {
         return forget_channel(cx, connection.index());
     }
@@ -496,6 +505,7 @@ pub fn stop(cx: &mut impl Context) {
     // The primary would otherwise wait for this node to resume its sync.
     send_cancel(cx);
     update_follower(cx, |follower, _| follower.stop());
+    cx.replication_mut().skips_settings = false;
     resume_link(cx);
     end_link(cx);
 }

@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use ringfort_core::propagation::doubts::Doubts;
 
 use super::*;
 
@@ -84,7 +85,7 @@ fn the_reply_to_the_version_tells_the_dialect() {
         ("+redis-stack", Dialect::RedisStack),
     ] {
         let (handshake, _) = introduced(config(), &format!("+OK\r\n+OK\r\n{answer}\r\n"));
-        assert_eq!(handshake.dialect(), Some(dialect), "{answer}");
+        assert_eq!(handshake.primary().dialect, Some(dialect), "{answer}");
     }
 }
 
@@ -102,11 +103,12 @@ fn redis_is_asked_for_its_release() {
     for (reply, dialect) in [(hello, Some(Dialect::RedisStack)), ("-ERR unknown\r\n", None)] {
         let (mut handshake, request) = introduced(config(), "+OK\r\n+OK\r\n-ERR no\r\n");
         assert_eq!(request, "HELLO 2");
+        handshake.skip_settings();
         for byte in reply.bytes() {
             assert_eq!(handshake.receive(&[byte]), Ok(1));
         }
         assert_eq!(sent(&mut handshake), "PSYNC ? -1");
-        assert_eq!(handshake.dialect(), dialect);
+        assert_eq!(handshake.primary().dialect, dialect);
     }
 }
 
@@ -117,7 +119,7 @@ fn a_later_redis_is_asked_for_its_settings() {
     assert!(sent(&mut handshake).starts_with("CONFIG GET json-auto-create-deep-paths"));
     handshake.receive(b"*2\r\n+json-auto-create-deep-paths\r\n+no\r\n").unwrap();
     assert_eq!(sent(&mut handshake), "PSYNC ? -1");
-    assert_eq!(handshake.doubts(), Doubts::LATER_SERVER | Doubts::LATER_JSON);
+    assert_eq!(handshake.primary().doubts, Doubts::LATER_SERVER | Doubts::LATER_JSON);
 }
 
 #[test]
@@ -153,6 +155,8 @@ fn handshake_order_matches_redis() {
     assert_eq!(handshake.receive(b"-ERR Unrecognized REPLCONF option: version\r\n"), Ok(44));
     assert_eq!(sent(&mut handshake), "HELLO 2");
     assert_eq!(handshake.receive(b"+OK\r\n*0\r\n"), Ok(9));
+    assert!(sent(&mut handshake).starts_with("CONFIG GET"));
+    assert_eq!(handshake.receive(b"*0\r\n"), Ok(4));
     assert_eq!(sent(&mut handshake), format!("PSYNC {ID} 1"));
     assert_eq!(handshake.receive(b"\n\n+CONT"), Ok(2));
     assert_eq!(handshake.receive(b"+CONTINUE\r\n*1\r\n"), Ok(11));
