@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use ringfort_core::propagation::dialect::Dialect;
+use ringfort_core::propagation::filter_defaults::FilterDefaults;
 
 use crate::identity::{Identity, Replid};
 use crate::log::Log;
@@ -51,10 +52,11 @@ impl SyncPoint {
     }
 }
 
-/// The dialect of the log's commands from the offset `since` onwards.
+/// The dialect and the filter defaults of the log's commands from the offset `since` onwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogDialect {
     pub dialect: Dialect,
+    pub filter_defaults: FilterDefaults,
     pub since: u64,
 }
 
@@ -94,7 +96,23 @@ impl History {
 
     /// Sets the dialect of the commands that follow the data of a file.
     pub fn load_dialect(&mut self, dialect: Dialect) {
-        self.dialect = LogDialect { dialect, since: 0 };
+        self.dialect = LogDialect { dialect, since: 0, ..self.dialect };
+    }
+
+    /// Sets the filter defaults of the commands that follow the data of a file or a full sync.
+    pub fn load_filter_defaults(&mut self, defaults: FilterDefaults) {
+        self.dialect.filter_defaults = defaults;
+    }
+
+    /// Adopts the `defaults` of a primary that continues the stream. Returns whether they are new.
+    pub fn continue_with_filter_defaults(&mut self, defaults: FilterDefaults) -> bool {
+        let are_new = defaults != self.dialect.filter_defaults;
+        if are_new {
+            self.dialect.filter_defaults = defaults;
+            self.dialect.since = self.log.end();
+            self.log.annotate_aof(defaults.annotation());
+        }
+        are_new
     }
 
     /// Returns to the log's dialect after a file has been loaded without a change of history.
@@ -166,7 +184,7 @@ impl History {
     ) -> StreamChanges {
         let dialect = dialect.filter(|it| *it != self.dialect.dialect);
         if let Some(dialect) = dialect {
-            self.dialect = LogDialect { dialect, since: self.log.end() };
+            self.dialect = LogDialect { dialect, since: self.log.end(), ..self.dialect };
             self.log.annotate_aof(dialect.annotation());
         }
         if !self.log.is_active() {

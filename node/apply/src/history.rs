@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_core::propagation::dialect::Dialect;
 use ringfort_core::propagation::doubts::Doubts;
+use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_engine::Restrictions;
 use ringfort_replication::history;
 use ringfort_replication::identity::{Identity, Replid};
@@ -125,6 +126,10 @@ impl History {
         Dialect::ALL[usize::from(self.dialect.load(Relaxed))]
     }
 
+    pub fn filter_defaults(&self) -> FilterDefaults {
+        self.identity().log_dialect().filter_defaults
+    }
+
     /// Starts the replication log, if it is not active.
     pub fn start_log(&self) {
         if !self.log.is_active() {
@@ -167,6 +172,7 @@ pub fn adopt_dialect(cx: &mut impl Context) {
     cx.keyspace_mut().settings.dialect = cx.history().dialect();
     cx.keyspace_mut().settings.is_dialect_of_file = is_file;
     cx.keyspace_mut().settings.doubts = doubts;
+    cx.keyspace_mut().settings.filter_defaults = cx.history().filter_defaults();
 }
 
 /// Sets the doubts about the primary's next commands.
@@ -185,4 +191,6 @@ pub fn replace_file_doubts(cx: &impl Context, doubts: Doubts) -> Doubts {
 pub fn log_own_writes(cx: &mut impl Context) {
     let is_logged = cx.history().log.is_active();
     cx.keyspace_mut().propagated.enabled = is_logged && !cx.keyspace().settings.is_replica;
+    // The form in which a new filter is propagated depends on them.
+    cx.keyspace_mut().settings.filter_defaults = cx.history().filter_defaults();
 }

@@ -86,17 +86,22 @@ pub fn replconf<C: Context>(
     }
     if request.answered {
         let replica = has_version.then(|| connection.kind_mut().announced()).flatten();
-        let dialect = replica.and_then(|it| named_dialect(it));
-        connection.reply().simple(dialect.map_or("OK", Dialect::name));
+        let description = replica.and_then(|replica| describe_stream(replica));
+        connection.reply().simple(description.as_deref().unwrap_or("OK"));
     }
     Ok(Flow::Next)
 }
 
-/// Returns the dialect to name to a replica. Earlier releases take an unknown name for Valkey's.
-fn named_dialect(replica: &ReplicaSession) -> Option<Dialect> {
+/// Returns the dialect to name to a replica, followed by any other filter defaults than the standard
+/// ones. Earlier releases take an unknown name for Valkey's.
+fn describe_stream(replica: &ReplicaSession) -> Option<String> {
     let dialect = replica.dialect?;
     let is_unknown = dialect.is_earlier_redis() && !replica.capabilities.redis_dialects;
-    Some(if is_unknown { Dialect::Redis } else { dialect })
+    let name = if is_unknown { Dialect::Redis.name() } else { dialect.name() };
+    Some(match replica.filter_defaults {
+        Some(defaults) if !defaults.is_standard() => format!("{name} {defaults}"),
+        _ => name.to_owned(),
+    })
 }
 
 fn announce(
@@ -114,6 +119,8 @@ fn announce(
             replica.version = version;
             // Only Ringfort announces this capability.
             replica.dialect = replica.capabilities.rdb_14.then(|| cx.history().dialect());
+            let reads_defaults = replica.capabilities.filter_defaults;
+            replica.filter_defaults = reads_defaults.then(|| cx.history().filter_defaults());
         }
         ReplconfOption::ClusterNodeId(id) => replica.member = NodeId::parse(&id),
         ReplconfOption::Ticket(ticket) => replica.ticket = Some(ticket),
@@ -220,6 +227,9 @@ fn synchronize<C: Context>(
     channels::remove_offer(cx, replica.id);
     let host = host_of(connection).to_owned();
     let Some(session) = connection.kind_mut().announced() else { return Ok(()) };
+    if session.filter_defaults.is_some_and(|named| named != cx.history().filter_defaults()) {
+        return Err(Error::new("TRYAGAIN The stream's settings have changed during the handshake"));
+    }
     let (name, channel) = (replica.name(), session.channel);
     ringfort_server::notice!("Replica {name} requests a sync");
     let reader = match (&asked, channel) {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_core::propagation::dialect::Dialect;
+use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_persistence::ReplicaAddress;
 use ringfort_replication::handshake::ReplicaCapabilities;
 use ringfort_replication::interleaved::ResumePoint;
@@ -28,6 +29,8 @@ pub struct ReplicaSession {
     pub version: [u8; 3],
     /// The dialect that this node has named to a Ringfort replica.
     pub(super) dialect: Option<Dialect>,
+    /// The filter defaults that it has named with the dialect.
+    pub(super) filter_defaults: Option<FilterDefaults>,
     pub member: Option<NodeId>,
     /// Set if the replica takes part in synchronous replication.
     pub ticket: Option<Ticket>,

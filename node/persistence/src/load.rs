@@ -20,11 +20,13 @@ use ringfort_core::keyspace::flush;
 use ringfort_core::maintenance::eviction;
 use ringfort_core::propagation::dialect::{Dialect, Release};
 use ringfort_core::propagation::doubts::Doubts;
+use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_engine::cold::wait_for_room;
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
+use ringfort_replication::history::History;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::envelope::RdbEnd;
 use ringfort_replication::rdb::writer::DIVERGED_AUX_FIELD;
@@ -134,15 +136,19 @@ pub struct StreamPosition {
     pub has_diverged: bool,
     /// The dialect of the commands that follow, if the RDB is Valkey's or names one.
     pub named_dialect: Option<Dialect>,
+    /// The filter defaults of those commands, if the RDB names them.
+    pub filter_defaults: Option<FilterDefaults>,
     /// The release of Redis that the RDB names as its writer.
     pub writer: Option<Release>,
     is_aof_base: bool,
 }
 
 impl StreamPosition {
-    /// Returns the dialect of the commands that follow the RDB in a file.
-    pub fn dialect(&self) -> Dialect {
-        self.named_dialect.or(self.aof_writer().map(Dialect::of_redis)).unwrap_or_default()
+    /// Tells `history` how to evaluate the commands that follow the RDB in a file.
+    pub(crate) fn describe_to(&self, history: &mut History) {
+        let dialect = self.named_dialect.or(self.aof_writer().map(Dialect::of_redis));
+        history.load_dialect(dialect.unwrap_or_default());
+        history.load_filter_defaults(self.filter_defaults.unwrap_or_default());
     }
 
     /// Returns the doubts about those commands.
@@ -407,6 +413,9 @@ impl Loader {
                 self.position.database = number().and_then(|n| u32::try_from(n).ok())
             }
             _ if name == DIVERGED_AUX_FIELD.as_bytes() => self.position.has_diverged = true,
+            _ if name == FilterDefaults::AUX_FIELD.as_bytes() => {
+                self.position.filter_defaults = Some(FilterDefaults::parse(value))
+            }
             _ if name == LogSummary::AUX_FIELD.as_bytes() => {
                 self.position.log_summary = LogSummary::decode(value)
             }

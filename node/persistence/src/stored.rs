@@ -141,7 +141,7 @@ pub async fn load_snapshot(
         stored.map_err(|error| at_fault(error.into()))?.is_some() || end.has_frame_checksum;
     // No snapshot can be running, because none starts during a blocking load.
     commit(cx, load_guard, Duplicates::Refuse, |cx| {
-        shared.history.update(|it| it.load_dialect(position.dialect()));
+        shared.history.update(|history| position.describe_to(history));
         let (Some(replid), Some(offset)) = (position.replid, position.offset) else { return };
         if has_checksum {
             resume_replication_at(cx, replid, offset, position.database.unwrap_or(0));

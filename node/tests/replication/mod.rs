@@ -6,6 +6,7 @@ mod chain;
 mod demotion;
 mod documented_writes;
 mod errors;
+mod filter_defaults;
 mod foreign_commands;
 mod full_sync;
 mod interleaved;

@@ -7,13 +7,15 @@ use ringfort_core::command::{cost, growth};
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::propagation::doubts::Doubts;
+use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_resp::Reply;
-use ringfort_resp::args::Args;
+use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::{parse_double, parse_integer};
 use ringfort_store::Key;
 use ringfort_store::extension::ExtensionValue;
 
+use crate::chunks::HEADER_ITERATOR;
 use crate::paged::PAGE_BYTES;
 
 /// Records a change and propagates its command. As in Redis, these types have no keyspace events.
@@ -34,6 +36,33 @@ pub fn changed_ok(cx: &mut Cx, key: &Key, args: &Args) -> CommandResult {
 pub fn create(cx: &mut Cx, key: &Key, args: &Args, value: impl ExtensionValue) -> CommandResult {
     cx.keys.create_extension(key, Box::new(value));
     changed_ok(cx, key, args)
+}
+
+/// Returns the parameters of a new filter whose command omits them.
+#[inline]
+pub fn defaults(keys: &Keys) -> FilterDefaults {
+    if keys.caller.is_primary {
+        keys.keyspace.settings.filter_defaults
+    } else {
+        FilterDefaults::STANDARD
+    }
+}
+
+/// Returns the LOADCHUNK command `name` that creates an empty filter with this `header`, if it must
+/// be propagated. The replicas and the AOF of a promoted node keep the defaults of its former
+/// primary, so they would build another filter from a client's command.
+pub fn exact_creation(
+    keys: &Keys,
+    key: &Key,
+    name: &str,
+    header: impl FnOnce() -> Vec<u8>,
+) -> Option<OwnedArgs> {
+    if !keys.keyspace.propagated.enabled || keys.keyspace.settings.filter_defaults.is_standard() {
+        return None;
+    }
+    let iterator = HEADER_ITERATOR.to_string();
+    let header = header();
+    Some(OwnedArgs::new([name.as_bytes(), key.bytes, iterator.as_bytes(), header.as_slice()]))
 }
 
 /// Checks the cost of hashing each of `items` `passes` times, and of `each_ns` more for each.

@@ -155,6 +155,7 @@ fn main_config(
         rdb_14: true,
         quorum: true,
         redis_dialects: true,
+        filter_defaults: true,
         ..ReplicaCapabilities::default()
     };
     ReplicaHandshakeConfig {
@@ -347,6 +348,9 @@ fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
     let shared = Arc::clone(&cx.replication().shared);
     let primary = cx.replication().primary;
     let changes = shared.history.update(|history| history.continue_stream(replid, primary.dialect));
+    let has_new_defaults = primary.filter_defaults.is_some_and(|defaults| {
+        shared.history.update(|history| history.continue_with_filter_defaults(defaults))
+    });
     // A primary that has restarted, perhaps as another release, has a new ID.
     let current = shared.history.identity().replid();
     let writer = cx.replication().snapshot_writer.filter(|(replid, _)| *replid == current);
@@ -358,7 +362,7 @@ fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
     if let Some(replid) = changes.replid {
         ringfort_server::notice!("The primary has the new replication ID {replid}");
     }
-    if changes.dialect.is_some() || changes.replid.is_some() {
+    if changes.dialect.is_some() || changes.replid.is_some() || has_new_defaults {
         shared.note_new_history();
         cx.post_all(close_replicas);
     }

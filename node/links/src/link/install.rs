@@ -266,6 +266,8 @@ async fn take_over(
         };
         let dialect = position.named_dialect.or(announced).unwrap_or_default();
         shared.history.update(|it| it.install_sync(point, dialect, shared.synchronous.is_member()));
+        let defaults = position.filter_defaults.or(primary.filter_defaults).unwrap_or_default();
+        shared.history.update(|history| history.load_filter_defaults(defaults));
         set_primary_doubts(cx, primary.doubts_given(position.writer));
         cx.replication_mut().snapshot_writer = position.writer.map(|writer| (point.replid, writer));
         if position.has_diverged {

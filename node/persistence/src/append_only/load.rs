@@ -20,6 +20,7 @@ use ringfort_apply::history::{
 use ringfort_apply::hold;
 use ringfort_core::propagation::dialect::Dialect;
 use ringfort_core::propagation::doubts::Doubts;
+use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_engine::locks::lock_all;
 use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::marks::{Mark, MarkReader};
@@ -36,7 +37,7 @@ use crate::append_only::output::IncrementWriter;
 use crate::append_only::rewrite::Rewrite;
 use crate::append_only::{AofDirectory, checksum, open_append_only};
 use crate::file_source::FileSource;
-use crate::load::{self, Duplicates, LoadPass, try_begin_load};
+use crate::load::{self, Duplicates, LoadPass, StreamPosition, try_begin_load};
 use crate::{Context, PersistenceError, snapshot, stored};
 
 /// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
@@ -89,7 +90,7 @@ pub async fn reload(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
     locked.on_all_workers(cx, |cx| cx.keyspace_mut().propagated.enabled = false).await;
     locked.release(cx);
     let dialect = shared.history.identity().log_dialect();
-    shared.history.update(|it| it.load_dialect(Dialect::default()));
+    shared.history.update(|history| StreamPosition::default().describe_to(history));
     let result = reload_files(cx, &load_guard, &directory).await;
     shared.history.update(|it| it.restore_dialect(dialect));
     adopt_dialect(&mut *cx.borrow_mut());
@@ -182,7 +183,7 @@ async fn load_one(
         ringfort_server::notice!("The AOF starts with an RDB snapshot");
         let (position, end) = load::read_file(cx, &file, load_guard, false, LoadPass::Load).await?;
         from = end.offset;
-        cx.borrow().history().update(|it| it.load_dialect(position.dialect()));
+        cx.borrow().history().update(|history| position.describe_to(history));
         replace_file_doubts(&*cx.borrow(), position.doubts());
         load::commit(cx, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
@@ -290,6 +291,9 @@ async fn run_commands<C: Context>(
                         shared.history.update(|it| it.load_dialect(dialect));
                         // Ringfort has written the rest.
                         replace_file_doubts(&*cx.borrow(), Doubts::empty());
+                    }
+                    if let Some(values) = line.as_deref().and_then(FilterDefaults::in_annotation) {
+                        shared.history.update(|history| history.load_filter_defaults(values));
                     }
                     place = line.and_then(|line| {
                         marks.handle_annotation(&line);

@@ -256,6 +256,10 @@ impl Rewrite {
         if dialect != Dialect::default() {
             output.add(dialect.annotation());
         }
+        let filter_defaults = cx.history().filter_defaults();
+        if !filter_defaults.is_standard() {
+            output.add(filter_defaults.annotation());
+        }
         // A primary's log emits SELECT by itself. A replica's stream continues in its current
         // database.
         if let Some(database @ 1..) = database {

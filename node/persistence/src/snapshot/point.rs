@@ -8,6 +8,7 @@ use ringfort_config::RdbCompat;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::dialect::Dialect;
+use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::Functions;
 use ringfort_replication::identity::Replid;
@@ -47,6 +48,7 @@ pub struct SnapshotPoint {
     has_diverged: bool,
     log_summary: Option<LogSummary>,
     dialect: Dialect,
+    filter_defaults: FilterDefaults,
     pub(super) sizes: Vec<DatabaseSize>,
     functions: Functions,
     pub(super) indexes: Arc<Indexes>,
@@ -250,6 +252,7 @@ pub(super) async fn snapshot_frozen<C: Context>(
         has_diverged: !primary && shared.history.has_diverged(),
         log_summary,
         dialect: shared.history.dialect(),
+        filter_defaults: shared.history.filter_defaults(),
         sizes,
         functions,
         indexes: Arc::clone(cx.borrow().indexes()),
@@ -309,6 +312,10 @@ impl SnapshotPoint {
         }
         if self.dialect != Dialect::default() {
             writer::write_aux(&mut out, Dialect::AUX_FIELD, self.dialect.name().as_bytes());
+        }
+        if !self.filter_defaults.is_standard() {
+            let values = self.filter_defaults.to_string();
+            writer::write_aux(&mut out, FilterDefaults::AUX_FIELD, values.as_bytes());
         }
         self.functions.write_rdb(&mut out, self.version);
         out

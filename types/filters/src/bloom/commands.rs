@@ -18,6 +18,8 @@ use crate::chunks::{self, Chunk, ChunkError, HEADER_ITERATOR};
 use crate::command::{self, find, in_range, integer, integer_in, letter};
 use crate::limits;
 
+const LOADCHUNK: &str = "BF.LOADCHUNK";
+
 const NOT_FOUND: Error = Error::state("ERR not found");
 const BAD_DATA: Error = Error::syntax("ERR received bad data");
 const TOO_LARGE: &str = "ERR Insufficient memory to create filter";
@@ -36,10 +38,18 @@ struct Parameters {
     is_scaling: bool,
 }
 
-const DEFAULTS: Parameters =
-    Parameters { error_rate: 0.01, capacity: 100, expansion: 2, is_scaling: true };
-
 impl Parameters {
+    #[inline]
+    fn defaults(keys: &Keys) -> Parameters {
+        let defaults = command::defaults(keys);
+        Parameters {
+            error_rate: defaults.bloom_error_rate,
+            capacity: defaults.bloom_capacity,
+            expansion: defaults.bloom_expansion.into(),
+            is_scaling: defaults.bloom_expansion != 0,
+        }
+    }
+
     fn build(self, keys: &Keys) -> Result<Bloom, Error> {
         let is_scaling = self.is_scaling && self.expansion != 0;
         // The error rates of all layers add up to at most twice that of the first.
@@ -97,7 +107,7 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
     )?;
     command::check_options(&cx.keys, &args.from(4), &["expansion", "nonscaling"])?;
     let is_scaling = find(args, "nonscaling").is_none();
-    let mut parameters = Parameters { error_rate, capacity, is_scaling, ..DEFAULTS };
+    let mut parameters = Parameters { error_rate, capacity, is_scaling, ..Parameters::defaults(&cx.keys) };
     if let Some(index) = find(args, "expansion") {
         let text = args.get(index + 1).ok_or(Error::syntax("ERR no expansion"))?;
         let expansion = integer(text, "ERR bad expansion")?;
@@ -112,12 +122,16 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
         return Err(Error::state("ERR item exists"));
     }
     let filter = parameters.build(&cx.keys)?;
-    command::create(cx, &key, args, filter)
+    match command::exact_creation(&cx.keys, &key, LOADCHUNK, || format::header(&filter)) {
+        Some(creation) => command::create(cx, &key, &creation.args(), filter),
+        None => command::create(cx, &key, args, filter),
+    }
 }
 
 /// Implements `BF.ADD key item`.
 pub fn add(cx: &mut Cx, args: &Args) -> CommandResult {
-    write(cx, args, Some(DEFAULTS), |filter, reply| {
+    let parameters = Parameters::defaults(&cx.keys);
+    write(cx, args, Some(parameters), |filter, reply| {
         check_insertion(filter, &args.from(2))?;
         let is_added = outcome(filter.insert(args.at(2)))?;
         reply.boolean(is_added);
@@ -127,13 +141,15 @@ pub fn add(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `BF.MADD key item [item ...]`.
 pub fn madd(cx: &mut Cx, args: &Args) -> CommandResult {
-    write(cx, args, Some(DEFAULTS), |filter, reply| insert_all(filter, &args.from(2), reply))
+    let parameters = Parameters::defaults(&cx.keys);
+    write(cx, args, Some(parameters), |filter, reply| insert_all(filter, &args.from(2), reply))
 }
 
 /// Implements `BF.INSERT key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE]
 /// [NONSCALING] ITEMS item [item ...]`.
 pub fn insert(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (mut parameters, mut may_create) = (DEFAULTS, true);
+    let mut parameters = Parameters::defaults(&cx.keys);
+    let mut may_create = true;
     let mut error_rate_index = 0;
     let mut words = args.iter().enumerate().skip(2);
     let mut next_with_index = || words.next().ok_or_else(|| Error::arity("bf.insert"));
@@ -186,8 +202,13 @@ fn write(
         Some(true) => {}
         None => {
             let mut filter = parameters.ok_or(NOT_FOUND)?.build(&cx.keys)?;
+            let header = || format::header(&filter);
+            let creation = command::exact_creation(&cx.keys, &key, LOADCHUNK, header);
             edit(&mut filter, &mut cx.reply)?;
             cx.keys.create_extension(&key, Box::new(filter));
+            if let Some(creation) = creation {
+                cx.keys.propagate_verbatim(&creation.args());
+            }
         }
     }
     command::changed(cx, &key, args);

@@ -17,15 +17,31 @@ use crate::chunks::{self, Chunk, HEADER_ITERATOR};
 use crate::command::{self, find, in_range, integer, integer_in, letter};
 use crate::limits;
 
+const LOADCHUNK: &str = "CF.LOADCHUNK";
+
 const NOT_FOUND: Error = Error::state("ERR not found");
 const EXISTS: Error = Error::state("ERR item exists");
 const INVALID_POSITION: &str = "Invalid position";
 const TOO_LARGE: &str = "ERR Insufficient memory to create filter";
 
-const DEFAULT_CAPACITY: u64 = 1024;
 const CAPACITY_MAX: u64 = 1 << 30;
 /// A filter with this many tables rejects insertions. One command may take it past that.
 const TABLES_FOR_INSERTION_MAX: usize = 32;
+
+/// Returns the shape of a filter without options. [`build`] sets the number of buckets.
+fn default_shape(keys: &Keys) -> Shape {
+    let defaults = command::defaults(keys);
+    Shape {
+        bucket_size: defaults.cuckoo_bucket_size,
+        iterations: defaults.cuckoo_iterations,
+        expansion: rounded_expansion(defaults.cuckoo_expansion),
+        ..DEFAULT_SHAPE
+    }
+}
+
+fn rounded_expansion(expansion: u16) -> u16 {
+    if expansion == 0 { 0 } else { expansion.next_power_of_two() }
+}
 
 fn build(keys: &Keys, capacity: u64, shape: Shape) -> Result<Cuckoo, Error> {
     let bucket_size = u64::from(shape.bucket_size);
@@ -41,7 +57,7 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let capacity = integer(args.at(2), "Bad capacity")?;
     command::check_options(&cx.keys, &args.from(3), &["bucketsize", "maxiterations", "expansion"])?;
-    let mut shape = DEFAULT_SHAPE;
+    let mut shape = default_shape(&cx.keys);
     if let Some(iterations) = option(args, "MAXITERATIONS", 1..=65535)? {
         shape.iterations = iterations;
     }
@@ -49,7 +65,7 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
         shape.bucket_size = size as u8;
     }
     if let Some(expansion) = option(args, "EXPANSION", 0..=32768)? {
-        shape.expansion = if expansion == 0 { 0 } else { expansion.next_power_of_two() };
+        shape.expansion = rounded_expansion(expansion);
     }
     let capacity = in_range(
         capacity,
@@ -61,7 +77,10 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
         return Err(EXISTS);
     }
     let filter = build(&cx.keys, capacity, shape)?;
-    command::create(cx, &key, args, filter)
+    match command::exact_creation(&cx.keys, &key, LOADCHUNK, || format::header(&filter)) {
+        Some(creation) => command::create(cx, &key, &creation.args(), filter),
+        None => command::create(cx, &key, args, filter),
+    }
 }
 
 fn option(args: &Args, name: &str, range: RangeInclusive<u16>) -> Result<Option<u16>, Error> {
@@ -102,8 +121,10 @@ pub fn insertnx(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 fn add_one(cx: &mut Cx, args: &Args, duplicates: Duplicates) -> CommandResult {
-    write(cx, args, Some(DEFAULT_CAPACITY), |filter, reply| {
-        check_insertion(filter, &args.from(2))?;
+    let capacity = command::defaults(&cx.keys).cuckoo_capacity;
+    let is_primary = cx.keys.caller.is_primary;
+    write(cx, args, Some(capacity), |filter, reply| {
+        check_insertion(filter, &args.from(2), is_primary)?;
         let is_added = match add_item(filter, args.at(2), duplicates) {
             Insertion::Full => return Err(Error::state("Filter is full")),
             Insertion::CannotGrow => {
@@ -119,7 +140,8 @@ fn add_one(cx: &mut Cx, args: &Args, duplicates: Duplicates) -> CommandResult {
 }
 
 fn add_many(cx: &mut Cx, args: &Args, name: &str, duplicates: Duplicates) -> CommandResult {
-    let (mut capacity, mut may_create) = (DEFAULT_CAPACITY, true);
+    let mut capacity = command::defaults(&cx.keys).cuckoo_capacity;
+    let mut may_create = true;
     let mut words = args.from(2).iter();
     let mut next = || words.next().ok_or_else(|| Error::arity(name));
     loop {
@@ -139,8 +161,9 @@ fn add_many(cx: &mut Cx, args: &Args, name: &str, duplicates: Duplicates) -> Com
     }
     let known = ["capacity", "nocreate", "items"];
     command::check_options(&cx.keys, &args.first(args.len() - items.len()).from(2), &known)?;
+    let is_primary = cx.keys.caller.is_primary;
     write(cx, args, may_create.then_some(capacity), |filter, reply| {
-        check_insertion(filter, &items)?;
+        check_insertion(filter, &items, is_primary)?;
         let before = filter.items;
         reply.array_of(items.iter(), |reply, item| match add_item(filter, item, duplicates) {
             insertion if reply.is_resp3() && duplicates == Duplicates::Add => {
@@ -175,18 +198,23 @@ fn write(
         Some(false) => return Ok(()),
         Some(true) => {}
         None => {
-            let mut filter = build(&cx.keys, capacity.ok_or(NOT_FOUND)?, DEFAULT_SHAPE)?;
+            let mut filter = build(&cx.keys, capacity.ok_or(NOT_FOUND)?, default_shape(&cx.keys))?;
+            let header = || format::header(&filter);
+            let creation = command::exact_creation(&cx.keys, &key, LOADCHUNK, header);
             edit(&mut filter, &mut cx.reply)?;
             cx.keys.create_extension(&key, Box::new(filter));
+            if let Some(creation) = creation {
+                cx.keys.propagate_verbatim(&creation.args());
+            }
         }
     }
     command::changed(cx, &key, args);
     Ok(())
 }
 
-fn check_insertion(filter: &Cuckoo, items: &Args) -> CommandResult {
-    if filter.tables.len() >= TABLES_FOR_INSERTION_MAX {
-        // A primary that sends this has a higher limit, so the write must not be skipped.
+fn check_insertion(filter: &Cuckoo, items: &Args, is_primary: bool) -> CommandResult {
+    // A primary sends only the insertions that its own `cf-max-expansions` has allowed.
+    if filter.tables.len() >= TABLES_FOR_INSERTION_MAX && !is_primary {
         return Err(Error::new("Maximum expansions reached").with_kind(ErrorKind::CollectionFull));
     }
     let buckets = 2 * filter.tables.len() + usize::from(filter.shape.iterations);
