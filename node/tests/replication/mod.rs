@@ -4,6 +4,7 @@ mod bad_peers;
 mod busy_replica;
 mod chain;
 mod demotion;
+mod detours;
 mod documented_writes;
 mod errors;
 mod filter_defaults;

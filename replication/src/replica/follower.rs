@@ -11,9 +11,12 @@
 //! node has, or functions that do not load. Each attempt would cost the primary a snapshot, so the
 //! replica *refuses* that primary, and only polls its replication ID. A new ID means that it was
 //! restarted, perhaps as another version, or replaced. REPLICAOF forces a retry.
+//!
+//! A command that keeps failing is bypassed with a full sync, as [`Detour`] decides.
 
 use std::collections::VecDeque;
 
+use super::detour::Detour;
 use crate::identity::Replid;
 
 const PAUSE_MS_MIN: u64 = 1000;
@@ -61,6 +64,8 @@ pub struct LinkReport {
 pub struct LinkRequest {
     /// Ask to resume the suspended sync, instead of continuing from the data's offset.
     pub resumes: bool,
+    /// Ask for a full sync, although the primary may be able to continue from that offset.
+    pub wants_snapshot: bool,
     /// Whether the snapshot of a full sync may omit keys.
     pub accepts_omissions: bool,
     /// This node was the primary, and asks the other to take over (FAILOVER).
@@ -137,6 +142,7 @@ pub struct Follower {
     accepts_omissions: bool,
     /// The connection has ended, but its remaining commands cannot be applied yet.
     is_stranded: bool,
+    detour: Detour,
     actions: VecDeque<FollowerAction>,
 }
 
@@ -152,6 +158,7 @@ impl Follower {
         (self.is_following, self.asks_takeover) = (true, asks_takeover);
         (self.retry, self.pause_ms, self.accepts_omissions) =
             (Retry::AfterPause, PAUSE_MS_MIN, true);
+        self.detour = Detour::default();
         self.begin_attempt();
     }
 
@@ -180,8 +187,14 @@ impl Follower {
             return None;
         }
         self.stage = Stage::Linked(LinkState::Handshake);
-        let Follower { accepts_omissions, asks_takeover, .. } = *self;
-        Some(LinkRequest { resumes: self.sync.is_some(), accepts_omissions, asks_takeover })
+        let wants_snapshot = self.detour.is_wanted();
+        Some(LinkRequest {
+            resumes: self.sync.is_some(),
+            wants_snapshot,
+            // The log that completes such a snapshot may fail too, and the old data would be gone.
+            accepts_omissions: self.accepts_omissions && !wants_snapshot,
+            asks_takeover: self.asks_takeover,
+        })
     }
 
     /// Handles any reply to PSYNC other than an error.
@@ -210,6 +223,12 @@ impl Follower {
     /// Handles commands of the stream that were applied.
     pub fn handle_applied(&mut self) {
         self.pause_ms = PAUSE_MS_MIN;
+        self.detour.handle_applied();
+    }
+
+    /// Handles a [fault](Follower::handle_fault) in the stream, which a full sync would bypass.
+    pub fn handle_failed_command(&mut self, now_ms: u64) {
+        self.detour.handle_failed_command(now_ms);
     }
 
     /// Handles data that cannot be applied. The caller closes the link, if there is one.
@@ -316,6 +335,7 @@ impl Follower {
         self.sync =
             Some(Sync { is_installing: false, is_resumable, is_parsed, suspended_since_ms: None });
         self.set_link_state(LinkState::Sync);
+        self.detour.handle_sync_began();
     }
 
     /// Continues the suspended sync on the new link. Returns false if it has ended meanwhile.
@@ -354,7 +374,9 @@ impl Follower {
     /// Handles a sync that cannot be loaded. `refused` is the primary's replication ID if no later
     /// attempt could succeed.
     pub fn handle_sync_failed(&mut self, reason: &str, refused: Option<Replid>, now_ms: u64) {
-        self.report.refused = refused;
+        // After a detour, the stream may still continue from this node's offset.
+        self.report.refused = refused.filter(|_| !self.detour.is_syncing());
+        self.detour.handle_sync_ended(refused.is_some(), now_ms);
         self.discard_sync(reason);
         self.handle_fault(reason, now_ms);
     }
@@ -363,6 +385,7 @@ impl Follower {
     /// meanwhile could not be applied.
     pub fn handle_sync_installed(&mut self, fault: Option<&str>, now_ms: u64) {
         self.sync = None;
+        self.detour.handle_sync_ended(false, now_ms);
         if let Some(reason) = fault {
             return self.handle_fault(reason, now_ms);
         }

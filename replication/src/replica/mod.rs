@@ -3,6 +3,7 @@
 //! may be logged and acknowledged. A [`LinkTimer`] decides on keepalives and timeouts.
 
 mod cursor;
+mod detour;
 mod follower;
 mod link;
 

@@ -422,7 +422,7 @@ pub(super) fn refuse_sync(cx: &mut impl Context, replid: Replid, fault: &Persist
     send_cancel(cx);
     let (reason, refused) = (fault.to_string(), fault.is_permanent().then_some(replid));
     update_follower(cx, |follower, now_ms| follower.handle_sync_failed(&reason, refused, now_ms));
-    if fault.is_permanent() {
+    if cx.replication().shared.follower().report().refused.is_some() {
         ringfort_server::warning!(
             "This node cannot load the data of its MASTER. It will retry when the MASTER's \
              replication ID changes, or after a REPLICAOF command"
