@@ -117,6 +117,7 @@ impl<N: Node> Worker<N> {
         self.keyspace.settings.is_dialect_of_file = old.is_dialect_of_file;
         self.keyspace.settings.doubts = old.doubts;
         self.keyspace.settings.filter_defaults = old.filter_defaults;
+        self.keyspace.settings.has_replica_without_field_ttls = old.has_replica_without_field_ttls;
         self.keyspace.settings.writes_held = old.writes_held;
         self.keyspace.tracking.set_limit(self.settings.tracked_keys_max);
         self.cron.unevicted_bytes = None;

@@ -9,6 +9,7 @@
 //! | `full_sync`, `payload` | a snapshot for replicas, and its way to each of them |
 //! | `transfers`, `channels` | interleaved syncs, and syncs over two connections |
 //! | `buffer_limits` | bounds on what this node holds for its replicas |
+//! | `older_replicas` | whether writes need the forms that old servers accept |
 //! | `progress` | INFO fields about full syncs |
 //! | `link` | this node as a replica |
 //! | `role` | REPLICAOF, promotion, and the resulting restrictions |
@@ -33,6 +34,7 @@ pub mod info;
 mod join;
 pub mod link;
 pub mod maintenance;
+mod older_replicas;
 mod payload;
 mod peers;
 pub mod pressure;
@@ -155,6 +157,8 @@ pub struct Shared {
     failover_steps: AsyncMutex,
     /// This node's replicas, whether waiting for a full sync, receiving one or online.
     replicas: Mutex<Vec<Arc<Replica>>>,
+    /// The log's end when a replica that may lack field TTLs last disconnected, or `u64::MAX`.
+    older_replica_left_at: AtomicU64,
     /// How often the log has continued under a new replication ID.
     histories: AtomicU64,
     /// The workers that send the log to replicas, as the words of a `NumberSet`.
@@ -327,6 +331,8 @@ pub struct Replica {
     pub reads_open_slots: bool,
     /// The replica accepts CLUSTER FAILOVER … REPLICAID in the replication stream.
     pub takes_successors: bool,
+    /// The replica is not known to accept the commands for the TTLs of hash fields.
+    may_lack_field_ttls: bool,
     /// The replica's cluster node ID, if it announced one.
     pub member: Option<NodeId>,
     /// Set if the replica takes part in synchronous replication.
@@ -368,6 +374,7 @@ impl Shared {
             role_changes: AsyncMutex::default(),
             failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
+            older_replica_left_at: AtomicU64::new(u64::MAX),
             histories: AtomicU64::new(0),
             readers: Default::default(),
             log_trimmed_at: AtomicU64::new(0),

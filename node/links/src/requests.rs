@@ -35,7 +35,7 @@ use crate::serve::{add_reader, address_of, perform_feed_action};
 use crate::session::ReplicaSession;
 use crate::synchronous::{commit, gate, members};
 use crate::transfers::{self, Transfer};
-use crate::{Context, Replica, ReplicaStage};
+use crate::{Context, Replica, ReplicaStage, older_replicas};
 
 /// Replicas that announce at least this version accept CLUSTER SETSLOT in the stream.
 const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
@@ -320,6 +320,7 @@ fn describe_replica<C: Context>(cx: &C, connection: &mut Connection<C>) -> Optio
         position: AtomicU64::new(u64::MAX),
         reads_open_slots: session.version >= READS_OPEN_SLOTS,
         takes_successors: session.version >= TAKES_SUCCESSORS,
+        may_lack_field_ttls: older_replicas::may_lack_field_ttls(cx, session),
         member: session.member,
         ticket: session.ticket,
         throttle: Mutex::default(),
@@ -350,6 +351,12 @@ fn attach<C: Context>(
     // noticed the loss of its old connection.
     if !session.channel.is_snapshot() && replicas.iter().all(|it| it.id != replica.id) {
         replicas.push(Arc::clone(&replica));
+    }
+    drop(replicas);
+    if replica.may_lack_field_ttls {
+        // This worker's next command may precede the message.
+        older_replicas::update(cx);
+        cx.post_all(older_replicas::update);
     }
     session.shared = Some(replica);
 }

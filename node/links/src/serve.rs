@@ -19,7 +19,7 @@ use ringfort_store::garbage;
 use crate::ack::wake_ack_waiters;
 use crate::publish::trim_backlog;
 use crate::synchronous::commit;
-use crate::{Context, ReplicaSession, channels, pressure, transfers};
+use crate::{Context, ReplicaSession, channels, older_replicas, pressure, transfers};
 
 pub(super) fn address_of(cx: &impl Context, index: ConnectionId) -> ReplicaAddress {
     let server = cx.server();
@@ -175,6 +175,7 @@ pub fn watch_replicas(cx: &mut impl Context) {
     let is_throttling = cx.config().valkey.repl_throttling_enabled;
     let limits = cx.server().settings().output_replica.lowest_bytes().filter(|_| is_throttling);
     update_may_throttle(cx, is_throttling);
+    older_replicas::update(cx);
     for index in replica_connections(cx) {
         let Some(connection) = cx.server_mut().connection(index) else { continue };
         let (heard_ms, is_sending) = (connection.active_ms(), connection.is_sending());
@@ -226,6 +227,7 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
         cx.calls().finish(call, ());
     }
     let Some(replica) = session.shared.clone() else { return };
+    older_replicas::note_left(cx, &replica);
     if let Some(ticket) = &session.ticket {
         commit::link_closed(cx, ticket, connection.id());
     }

@@ -178,6 +178,25 @@ fn idempotent_messages_in_transactions_reach_every_replica() {
     }
 }
 
+/// Regression: a server without field TTLs loses only the TTLs, and not the values or the rest of a
+/// transaction. A server that has them still applies them.
+#[test]
+fn redis_7_applies_the_writes_around_field_ttls() {
+    let primary = Server::Ours(4).node();
+    let [ours, redis] = [Server::Ours(2), Server::Redis].map(|kind| replica_of(&primary, kind));
+    let expire = format!("HPEXPIREAT a {FAR} FIELDS 2 f g");
+    let set = |key: &str| format!("HSETEX {key} PXAT {FAR} FIELDS 1 f v");
+    run_all(&primary, &["MULTI", "HSET a f v g w", &expire, &set("b"), "INCR n", "EXEC"]);
+    run_all(&primary, &["MULTI", "HPERSIST a FIELDS 1 g", "INCR n", "EXEC", &set("c")]);
+    wait_until_caught_up(&primary, &redis);
+    assert_eq!(redis.connect().run("GET n"), Reply::bulk("2"));
+    assert_same_data(&[&primary, &ours]);
+    for key in ["a", "b", "c"] {
+        assert_eq!(redis.connect().call(&["HGET", key, "f"]), Reply::bulk("v"), "{key}");
+        assert_field_ttl(&ours, key);
+    }
+}
+
 #[test]
 fn newer_data_reaches_redis_8() {
     let Some(redis) = NewerPeer::Redis.start() else { return };
