@@ -100,8 +100,12 @@ impl History {
         self.has_evicted.load(Relaxed)
     }
 
+    pub fn has_local_writes(&self) -> bool {
+        self.has_local_writes.load(Relaxed)
+    }
+
     pub fn has_diverged(&self) -> bool {
-        self.has_local_writes.load(Relaxed) || self.has_evicted()
+        self.has_local_writes() || self.has_evicted()
     }
 
     /// Whether the data is exactly the result of the replication log, apart from a running load.
@@ -112,7 +116,7 @@ impl History {
     /// Records a client's write to this replica. Only the first one takes the lock.
     #[cold]
     pub fn note_local_write(&self) {
-        if !self.has_local_writes.load(Relaxed) {
+        if !self.has_local_writes() {
             self.update(|it| it.note_local_write());
         }
     }

@@ -9,6 +9,6 @@ pub mod terminal;
 mod transport;
 
 pub use connection::{Connection, Failure, Info, attribute, error_text, text};
-pub use ringfort_resp::value::field;
 pub use endpoint::{Access, AccessOptions, Endpoint, is_url};
+pub use ringfort_resp::value::field;
 pub use ringfort_routing::cluster_slots::Address;

@@ -206,6 +206,7 @@ async fn store_data(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     if should_close_link(&worker.borrow(), how) {
         link = Some(ClosedLink::begin(worker, &shared.replication).await);
     }
+    store_local_writes(worker, how).await;
     // The handover follows the save, because writes resume if that fails.
     if !save_snapshot(worker, how).await {
         if let Some(link) = link {
@@ -216,6 +217,19 @@ async fn store_data(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     hand_over(worker, how).await;
     close_aof(worker).await;
     true
+}
+
+/// Stores the writes of a writable replica's clients, which the log and so the AOF lack.
+async fn store_local_writes(worker: &WorkerHandle, how: ShutdownOn) {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let has_aof = shared.persistence.aof().appender().is_some();
+    if how.nosave || how.force || !has_aof || !shared.history.has_local_writes() {
+        return;
+    }
+    hold_writes(worker).await;
+    if !has_script(&worker.borrow()) {
+        append_only::store_local_writes_at_shutdown(worker).await;
+    }
 }
 
 /// Returns whether a script holds locks, perhaps for ever.

@@ -15,7 +15,8 @@ use ringfort_server::Handle;
 use ringfort_server::tasks::blocking_io;
 
 use crate::load::{
-    Duplicates, LoadGuard, LoadPass, commit, commit_with, drop_load, open, read_file, try_begin_load,
+    Duplicates, LoadGuard, LoadPass, commit, commit_with, drop_load, open, read_file,
+    try_begin_load,
 };
 use crate::snapshot::{self, FrozenDataset};
 use crate::{Context, PersistenceError, append_only};

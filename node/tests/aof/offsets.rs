@@ -144,6 +144,18 @@ fn a_promoted_writable_replica_keeps_its_own_writes() {
     }
 }
 
+/// Regression: a clean shutdown keeps the writes that clients made on a writable replica.
+#[test]
+fn a_writable_replica_stores_its_own_writes_at_shutdown() {
+    let primary = Server::Ours(1).node();
+    let mut replica = writable_replica(&primary, 4);
+    run_all(&mut replica.connect(), &["SET local value"]);
+    replica.signal(libc::SIGTERM);
+    assert!(replica.wait().success());
+    replica.start_again();
+    assert_eq!(replica.connect().run("GET local").text(), "value");
+}
+
 #[test]
 fn writes_wait_while_a_promotion_stores_the_earlier_ones() {
     let primary = Server::Ours(1).node();

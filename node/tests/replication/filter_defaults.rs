@@ -5,7 +5,9 @@ use super::valkey_json::link;
 use crate::common::Node;
 use crate::common::append_only::{appending, assert_survives_a_kill, rewrite, run_all};
 use crate::common::fake_primary::{FakePrimary, MockSettings};
-use crate::common::replication::{Server, assert_same_data, config_set, promote, replica_of, syncs};
+use crate::common::replication::{
+    Server, assert_same_data, config_set, promote, replica_of, syncs,
+};
 
 const FIRST: &[&str] = &["bf-error-rate", "0.001", "bf-initial-size", "400", "cf-bucket-size", "4"];
 const SECOND: &[&str] = &["bf-error-rate", "0.01", "bf-initial-size", "7"];

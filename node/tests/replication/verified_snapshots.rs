@@ -33,7 +33,8 @@ fn push_string(rdb: &mut Vec<u8>, text: &str) {
 fn a_late_duplicate_in_a_large_collection_is_merged() {
     const ELEMENTS: usize = 3000;
     let score = 1f64.to_le_bytes();
-    let types: [(u8, &str, &[u8]); 3] = [(2, "set", b""), (4, "hash", b"\x01v"), (5, "zset", &score)];
+    let types: [(u8, &str, &[u8]); 3] =
+        [(2, "set", b""), (4, "hash", b"\x01v"), (5, "zset", &score)];
     let mut entries = Vec::new();
     for (type_byte, key, after_element) in types {
         entries.push(type_byte);

@@ -46,11 +46,17 @@ fn a_dialect_holds_from_the_resynchronization_that_names_it_until_the_next() {
     assert_eq!(history.continue_stream(None, stack).dialect, None);
     assert_eq!(history.continue_stream(None, None).dialect, None);
     history.promote(replid(2));
-    assert_eq!(history.log_dialect(), LogDialect { dialect: Dialect::RedisStack, since: 100, ..LogDialect::default() });
+    assert_eq!(
+        history.log_dialect(),
+        LogDialect { dialect: Dialect::RedisStack, since: 100, ..LogDialect::default() }
+    );
 
     let point = SyncPoint { replid: replid(3), offset: 7, consistent_at: 7 };
     history.install_sync(point, Dialect::Valkey, false);
-    assert_eq!(history.log_dialect(), LogDialect { dialect: Dialect::Valkey, ..LogDialect::default() });
+    assert_eq!(
+        history.log_dialect(),
+        LogDialect { dialect: Dialect::Valkey, ..LogDialect::default() }
+    );
 }
 
 #[test]

@@ -102,7 +102,11 @@ impl StreamDecoder {
     }
 }
 
-fn parse_node(input: &mut Input, stream: &mut Stream, discarded_to: Option<StreamId>) -> Result<(), DecodeError> {
+fn parse_node(
+    input: &mut Input,
+    stream: &mut Stream,
+    discarded_to: Option<StreamId>,
+) -> Result<(), DecodeError> {
     let at = input.position();
     let key = string::parse_bytes(input)?;
     let key: [u8; 16] =

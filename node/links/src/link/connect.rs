@@ -8,8 +8,8 @@ use ringfort_core::propagation::doubts::Doubts;
 use ringfort_net::Stream;
 use ringfort_replication::bulk::BulkReader;
 use ringfort_replication::handshake::{
-    Handshake, HandshakeError, HandshakeOutcome, PrimaryFacts, ReplicaCapabilities, ReplicaHandshakeConfig,
-    SyncRequest,
+    Handshake, HandshakeError, HandshakeOutcome, PrimaryFacts, ReplicaCapabilities,
+    ReplicaHandshakeConfig, SyncRequest,
 };
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::Receiver;

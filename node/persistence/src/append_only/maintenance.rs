@@ -138,6 +138,18 @@ pub async fn store_local_writes(cx: &Handle<impl Context>) {
     }
 }
 
+/// Rewrites the AOF of a replica with its clients' writes, for a shutdown. Writes must be paused. A
+/// failure is logged, and leaves the previous files.
+pub async fn store_local_writes_at_shutdown(cx: &Handle<impl Context>) {
+    ringfort_server::notice!("The shutdown rewrites the AOF, to store this replica's own writes");
+    snapshot::interrupt(cx).await;
+    if is_data_partial(&*cx.borrow()) {
+        return snapshot::release(cx);
+    }
+    let rewrite = Rewrite::begin(&*cx.borrow());
+    let _ = rewrite.run(cx).await;
+}
+
 /// Waits before a promotion until the AOF has a base with the current data; otherwise a crash would
 /// lose acknowledged writes. Stops waiting if the rewrite fails, so that a bad disk cannot block a
 /// failover.

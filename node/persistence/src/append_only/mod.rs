@@ -36,7 +36,8 @@ pub use appender::{Appender, MarkSource};
 pub use directory::AofDirectory;
 pub use load::{begin, reload};
 pub use maintenance::{
-    end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base,
+    end, is_awaiting_base, reconfigure, store_local_writes, store_local_writes_at_shutdown, sync,
+    wait_for_base,
 };
 use output::IncrementWriter;
 pub use progress::AofProgress;

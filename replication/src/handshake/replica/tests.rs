@@ -124,10 +124,7 @@ fn a_later_redis_is_asked_for_its_settings() {
 
 #[test]
 fn an_invitation_ends_the_handshake() {
-    check(
-        "-JOINQUORUM This primary replicates synchronously\r\n",
-        Err(HandshakeError::Invited),
-    );
+    check("-JOINQUORUM This primary replicates synchronously\r\n", Err(HandshakeError::Invited));
 }
 
 #[test]
@@ -179,16 +176,11 @@ fn outcome_of(
 fn a_primary_may_choose_only_what_the_replica_has_offered() {
     let none = ReplicaCapabilities::default();
     for (offers, answer) in [
-        (
-            ReplicaCapabilities { interleaved: true, ..none },
-            &*format!("+INTERLEAVED {ID} 5 {ID}"),
-        ),
+        (ReplicaCapabilities { interleaved: true, ..none }, &*format!("+INTERLEAVED {ID} 5 {ID}")),
         (ReplicaCapabilities { rdb_channel_repl: true, ..none }, "+RDBCHANNELSYNC 7"),
         (ReplicaCapabilities { dual_channel: true, ..none }, "+DUALCHANNELSYNC"),
     ] {
-        assert!(
-            outcome_of(ReplicaHandshakeConfig { offers, ..config() }, 3, answer).1.is_some()
-        );
+        assert!(outcome_of(ReplicaHandshakeConfig { offers, ..config() }, 3, answer).1.is_some());
         assert_eq!(outcome_of(config(), 3, answer).1, None, "{answer}");
     }
 }
@@ -321,10 +313,8 @@ fn errors_to_ping_and_auth_end_the_attempt() {
 
 #[test]
 fn psync_failover_error_is_reported_as_refusal() {
-    let (mut handshake, _) = introduced(
-        ReplicaHandshakeConfig { failover: true, ..config() },
-        "+OK\r\n+OK\r\n+OK\r\n",
-    );
+    let (mut handshake, _) =
+        introduced(ReplicaHandshakeConfig { failover: true, ..config() }, "+OK\r\n+OK\r\n+OK\r\n");
     let answer = "-ERR PSYNC FAILOVER replid must match my replid.";
     let result = handshake.receive(format!("{answer}\r\n").as_bytes());
     assert_eq!(result, Err(HandshakeError::FailoverRefused(answer.into())));

@@ -107,7 +107,8 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
     )?;
     command::check_options(&cx.keys, &args.from(4), &["expansion", "nonscaling"])?;
     let is_scaling = find(args, "nonscaling").is_none();
-    let mut parameters = Parameters { error_rate, capacity, is_scaling, ..Parameters::defaults(&cx.keys) };
+    let mut parameters =
+        Parameters { error_rate, capacity, is_scaling, ..Parameters::defaults(&cx.keys) };
     if let Some(index) = find(args, "expansion") {
         let text = args.get(index + 1).ok_or(Error::syntax("ERR no expansion"))?;
         let expansion = integer(text, "ERR bad expansion")?;
