@@ -131,7 +131,7 @@ async fn install(
         _ => None,
     };
     let source = match (loader, &path) {
-        (Some(loader), _) => Ok(Source::Staged(loader.position)),
+        (Some(loader), _) => Ok(Source::Staged(Box::new(loader.position))),
         (None, Some(path)) => verify(cx, load_guard, path).await.map(Source::File),
         (None, None) => unreachable!("an RDB goes to the workers or to a file"),
     };
@@ -172,7 +172,7 @@ async fn install(
 /// A complete and verified RDB.
 enum Source {
     /// It has been loaded next to the old data.
-    Staged(StreamPosition),
+    Staged(Box<StreamPosition>),
     File(Arc<std::fs::File>),
 }
 
