@@ -1,8 +1,9 @@
 //! Tells the workers whether a replica may lack the commands for the TTLs of hash fields.
 //!
-//! Such a replica discards a whole transaction that has one, and still acknowledges it. The handlers
-//! then propagate forms of which it loses only the TTL. Those are slower and not atomic, so they are
-//! used only while such a replica is connected, or could still continue from the backlog.
+//! Such a replica discards a whole transaction that has one, and still acknowledges it. The
+//! handlers then propagate forms of which it loses only the TTL. Those are slower and not atomic,
+//! so they are used only while such a replica is connected, or could still continue from the
+//! backlog.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,7 +14,8 @@ use crate::{Context, Replica, ReplicaSession};
 
 /// Returns whether the replica of `session` is not known to have field TTLs.
 pub fn may_lack_field_ttls(cx: &impl Context, session: &ReplicaSession) -> bool {
-    // Tools that only read the snapshot or the stream do not announce `psync2`, or ask for no stream.
+    // Tools that only read the snapshot or the stream do not announce `psync2`, or ask for no
+    // stream.
     if !session.capabilities.psync2 || session.rdb_only {
         return false;
     }

@@ -92,8 +92,8 @@ pub fn replconf<C: Context>(
     Ok(Flow::Next)
 }
 
-/// Returns the dialect to name to a replica, followed by any other filter defaults than the standard
-/// ones. Earlier releases take an unknown name for Valkey's.
+/// Returns the dialect to name to a replica, followed by any other filter defaults than the
+/// standard ones. Earlier releases take an unknown name for Valkey's.
 fn describe_stream(replica: &ReplicaSession) -> Option<String> {
     let dialect = replica.dialect?;
     let is_unknown = dialect.is_earlier_redis() && !replica.capabilities.redis_dialects;

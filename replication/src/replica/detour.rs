@@ -1,9 +1,9 @@
 //! Decides when a replica asks for a full sync to get past a command that it cannot apply.
 //!
 //! Such a command stays in a quiet primary's backlog for days, and fails on every partial resync. A
-//! snapshot has its result. But a snapshot is costly, and the application may repeat the command, so
-//! the pause between two such **detours** doubles. The replica keeps its replication ID meanwhile: if
-//! the snapshot is refused, it can still continue from its offset.
+//! snapshot has its result. But a snapshot is costly, and the application may repeat the command,
+//! so the pause between two such **detours** doubles. The replica keeps its replication ID
+//! meanwhile: if the snapshot is refused, it can still continue from its offset.
 
 /// The links in a row that must fail without applying anything.
 const FAILURES_MIN: u32 = 2;

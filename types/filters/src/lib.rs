@@ -1,8 +1,8 @@
 //! Bloom and cuckoo filters, count-min sketches, Top-K and t-digest, and their commands.
 //!
 //! Hashing, replies and stored formats are those of RedisBloom 8.8, so values can move in both
-//! directions. Writes are propagated verbatim. Each is therefore a function of its arguments, of the
-//! stream's filter defaults and of the fields that a value saves, and no read changes a value.
+//! directions. Writes are propagated verbatim. Each is therefore a function of its arguments, of
+//! the stream's filter defaults and of the fields that a value saves, and no read changes a value.
 
 #![forbid(unsafe_code)]
 
