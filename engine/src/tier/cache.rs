@@ -18,8 +18,6 @@ const EVICTED_FACTOR: u64 = 2;
 pub(super) struct CacheEviction {
     /// The bytes that this worker has yet to evict.
     due_bytes: u64,
-    /// The worker's count of changes after its last check.
-    seen_changes: u64,
 }
 
 impl CacheEviction {
@@ -38,17 +36,15 @@ impl SharedTier {
 
 impl<N: Node> Worker<N> {
     /// Runs in every iteration. Reads cause demotions too, so only a write starts an eviction.
-    pub(super) fn evict_cold_if_due(&mut self) {
-        let changes = self.keyspace().stats.dirty;
+    pub(super) fn evict_cold_if_due(&mut self, has_written: bool) {
         let tier = self.own_tier();
         let owed_bytes = &tier.shared.owed_eviction_bytes;
-        if changes != tier.cache.seen_changes && owed_bytes.load(Relaxed) > 0 {
+        if has_written && owed_bytes.load(Relaxed) > 0 {
             tier.cache.due_bytes += owed_bytes.swap(0, Relaxed);
         }
         if tier.cache.is_evicting() {
             self.evict_due();
         }
-        self.own_tier().cache.seen_changes = self.keyspace().stats.dirty;
     }
 
     fn evict_due(&mut self) {

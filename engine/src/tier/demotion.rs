@@ -157,15 +157,14 @@ impl<N: Node> Worker<N> {
         staged.sum::<usize>() as isize + thread_dataset_bytes()
     }
 
-    pub(super) fn demote_if_grown(&mut self) {
+    pub(super) fn demote_if_grown(&mut self, has_written: bool) {
         let own_bytes = self.growing_bytes();
-        let changes = self.keyspace().stats.dirty;
         let is_eager = self.settings().tier.is_eager;
         // The worker that reads an RDB must pause in time, although others store the keys.
         let is_staged_elsewhere = self.own_tier().is_staged_elsewhere();
         let state = &mut self.own_tier().demotion;
         state.summed_bytes = state.summed_bytes.min(own_bytes);
-        let has_changed = is_eager && state.eager.note_changes(changes);
+        let has_changed = is_eager && has_written;
         if own_bytes - state.summed_bytes >= GROWTH_BYTES || has_changed || is_staged_elsewhere {
             self.demote_if_due();
         }

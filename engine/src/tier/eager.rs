@@ -8,17 +8,10 @@ const REST_FACTOR: u64 = 20;
 
 #[derive(Default)]
 pub(super) struct EagerPace {
-    /// The worker's count of changes at the last check.
-    seen_changes: u64,
     next_lap_us: u64,
 }
 
 impl EagerPace {
-    /// Returns whether the count of `changes` differs from that of the last call.
-    pub(super) fn note_changes(&mut self, changes: u64) -> bool {
-        std::mem::replace(&mut self.seen_changes, changes) != changes
-    }
-
     pub(super) fn is_lap_due(&self) -> bool {
         self.next_lap_us <= monotonic_us()
     }

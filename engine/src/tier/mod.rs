@@ -75,6 +75,8 @@ pub struct WorkerTier {
     backpressure: Backpressure,
     field_expiry: FieldExpiry,
     cache: CacheEviction,
+    /// The worker's count of changes after the last iteration, including the tier's own evictions.
+    seen_changes: u64,
     status_log: StatusLog,
 }
 
@@ -97,6 +99,7 @@ impl WorkerTier {
             backpressure: Backpressure::default(),
             field_expiry: FieldExpiry::default(),
             cache: CacheEviction::default(),
+            seen_changes: 0,
             status_log: StatusLog::default(),
         }
     }
@@ -146,8 +149,11 @@ impl<N: Node> Worker<N> {
         let tier = self.own_tier();
         let count_max = tier.read_pace.reads_to_end(now_us);
         tier.reads.advance(count_max);
-        self.demote_if_grown();
-        self.evict_cold_if_due();
+        let changes = self.keyspace().stats.dirty;
+        let has_written = changes != self.own_tier().seen_changes;
+        self.demote_if_grown(has_written);
+        self.evict_cold_if_due(has_written);
+        self.own_tier().seen_changes = self.keyspace().stats.dirty;
     }
 
     /// Retries what has failed. Runs periodically.
