@@ -55,6 +55,6 @@ pub use ledger::Ledger;
 pub use node::{Node, SlotMap};
 pub use prepare::Prepared;
 pub use settings::{DefragSettings, Settings};
-pub use shared::Shared;
+pub use shared::EngineShared;
 pub use unit::{Locks, Unit};
 pub use worker::{Connection, Worker, WorkerHandle, WorkerStats};

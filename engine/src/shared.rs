@@ -34,8 +34,8 @@ pub struct KeyspaceCounters {
     pub(crate) stuck_bytes: AtomicUsize,
 }
 
-pub struct Shared {
-    pub server: Arc<ringfort_server::Shared>,
+pub struct EngineShared {
+    pub server: Arc<ringfort_server::ServerShared>,
     pub workers: Vec<KeyspaceCounters>,
     /// The replication log, to which the workers append their writes.
     pub log: Arc<Log>,
@@ -67,9 +67,9 @@ pub struct Shared {
     pub(crate) tier: Option<Arc<SharedTier>>,
 }
 
-impl Shared {
+impl EngineShared {
     pub fn new(
-        server: Arc<ringfort_server::Shared>,
+        server: Arc<ringfort_server::ServerShared>,
         workers: usize,
         databases: usize,
         hash_seeds: [u64; 4],
@@ -77,7 +77,7 @@ impl Shared {
     ) -> Self {
         ringfort_heap::prepare_for_workers(workers);
         ringfort_commands::modules::register_types();
-        Shared {
+        EngineShared {
             server,
             workers: (0..workers).map(|_| KeyspaceCounters::default()).collect(),
             log: Arc::new(Log::default()),

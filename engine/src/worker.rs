@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::pubsub::PubSub;
 use crate::scripts::Scripts;
 use crate::settings::Settings;
-use crate::shared::Shared;
+use crate::shared::EngineShared;
 use crate::tier::{TierCounters, WorkerTier};
 
 /// A handle to the worker that a task runs on.
@@ -45,7 +45,7 @@ pub struct WorkerStats {
 pub struct Worker<N: Node> {
     server: Server<Worker<N>>,
     node: N,
-    shared: Arc<Shared>,
+    shared: Arc<EngineShared>,
     settings: Settings,
     stats: WorkerStats,
     keyspace: Keyspace,
@@ -63,7 +63,12 @@ pub struct Worker<N: Node> {
 }
 
 impl<N: Node> Worker<N> {
-    pub fn new(server: Server<Self>, shared: Arc<Shared>, settings: Settings, node: N) -> Self {
+    pub fn new(
+        server: Server<Self>,
+        shared: Arc<EngineShared>,
+        settings: Settings,
+        node: N,
+    ) -> Self {
         let (id, workers) = (server.id(), server.workers());
         set_cost_limit(server.settings().long_command_ns);
         let hasher = Hasher::new(shared.hash_seeds);
@@ -206,7 +211,7 @@ impl<N: Node> Worker<N> {
     }
 
     #[inline]
-    pub fn shared(&self) -> &Arc<Shared> {
+    pub fn shared(&self) -> &Arc<EngineShared> {
         &self.shared
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use protocol::Parked;
 
-struct Shared {
+struct WakerState {
     parked: Parked,
     eventfd: OwnedFd,
     /// Stands in for the eventfd in a simulation, where a worker sleeps outside its driver.
@@ -26,7 +26,7 @@ struct Shared {
 /// Wakes one worker. Cheap to clone and to call: it makes a system call only if the worker is
 /// asleep.
 #[derive(Clone)]
-pub struct Waker(Arc<Shared>);
+pub struct Waker(Arc<WakerState>);
 
 impl Waker {
     /// Creates a waker with its own eventfd. Fails if the process is out of file descriptors.
@@ -40,7 +40,7 @@ impl Waker {
         }
         // SAFETY: the descriptor was just created and has no other owner.
         let eventfd = unsafe { OwnedFd::from_raw_fd(fd) };
-        Ok(Waker(Arc::new(Shared {
+        Ok(Waker(Arc::new(WakerState {
             parked: Parked::new(),
             eventfd,
             #[cfg(feature = "simulation")]

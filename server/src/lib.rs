@@ -61,7 +61,7 @@ pub use role::tasks::Handle;
 pub use role::{conditions, facts, tasks};
 pub use state::certificates::Certificates;
 pub use state::settings::{OUTPUT_UNLIMITED_BYTES, OutputLimit, Settings};
-pub use state::shared::{Shared, WorkerCounters};
+pub use state::shared::{ServerShared, WorkerCounters};
 pub use state::stalled::OUTPUT_PAUSE_BYTES;
 pub use stats::command_log::{CommandCost, CommandLogLimits, LoggedArgumentLimits};
 pub use stats::command_stats;

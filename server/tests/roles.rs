@@ -18,7 +18,8 @@ use ringfort_server::launch::{Start, launch};
 use ringfort_server::session::Session;
 use ringfort_server::tasks::{call_on, sleep_ms};
 use ringfort_server::{
-    Connection, ConnectionId, Flow, Peers, Server, Service, Settings, Shared, WorkerId, reactor,
+    Connection, ConnectionId, Flow, Peers, Server, ServerShared, Service, Settings, WorkerId,
+    reactor,
 };
 
 struct Talk {
@@ -148,7 +149,8 @@ impl Peers for Counter {
 
 #[test]
 fn worker_without_clients_runs_while_another_is_busy() {
-    let shared = Arc::new(Shared::new(2, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
+    let shared =
+        Arc::new(ServerShared::new(2, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let counter = WorkerId::<Counter>::new(1);
     let (counted, hears) = mpsc::channel();
     let (told, outcome) = mpsc::channel();
@@ -193,7 +195,8 @@ fn worker_without_clients_runs_while_another_is_busy() {
 #[test]
 fn kept_resource_is_released_before_connections_close() {
     let (kept, gone) = mpsc::channel::<()>();
-    let shared = Arc::new(Shared::new(1, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
+    let shared =
+        Arc::new(ServerShared::new(1, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let of_worker = Arc::clone(&shared);
     let (told, outcome) = mpsc::channel();
     let start: Start = Box::new(move |sockets, mailbox| {
@@ -214,7 +217,8 @@ fn kept_resource_is_released_before_connections_close() {
 /// Regression: at shutdown, a task outlives the job that another worker is running for it.
 #[test]
 fn a_stopping_worker_keeps_its_tasks_until_the_others_have_stopped() {
-    let shared = Arc::new(Shared::new(2, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
+    let shared =
+        Arc::new(ServerShared::new(2, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let (of_task, task_ended) = mpsc::channel::<()>();
     let (told, outcome) = mpsc::channel();
     let of_caller = Arc::clone(&shared);

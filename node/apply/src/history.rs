@@ -48,7 +48,7 @@ impl Deref for IdentityGuard<'_> {
 }
 
 impl History {
-    pub fn new(replid: &str, engine: &ringfort_engine::Shared) -> History {
+    pub fn new(replid: &str, engine: &ringfort_engine::EngineShared) -> History {
         let replid =
             Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
         History {

@@ -39,7 +39,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::commands::leave_channels;
 use crate::routing::Routing;
-use crate::shared::Shared;
+use crate::shared::DataShared;
 use crate::worker::{Client, Worker, WorkerHandle};
 
 pub type Control = ringfort_control::Control<NodeData>;
@@ -76,13 +76,13 @@ pub struct KeptSlots {
 /// The data node's side of the interface to the cluster's control thread. Through it, that thread
 /// reads the replication state and sends instructions and pub/sub messages to the workers.
 pub struct NodeData {
-    shared: Arc<Shared>,
+    shared: Arc<DataShared>,
     /// The bytes of messages that the bus has delivered since the workers' backlog became full.
     excess_message_bytes: usize,
 }
 
 impl NodeData {
-    pub fn new(shared: Arc<Shared>) -> NodeData {
+    pub fn new(shared: Arc<DataShared>) -> NodeData {
         NodeData { shared, excess_message_bytes: 0 }
     }
 }

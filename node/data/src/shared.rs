@@ -15,9 +15,9 @@ use crate::routing::Announcements;
 use crate::shutdown::Shutdown;
 use crate::usage::hot_keys::HotKeySession;
 
-pub struct Shared {
-    pub server: Arc<ringfort_server::Shared>,
-    pub engine: Arc<ringfort_engine::Shared>,
+pub struct DataShared {
+    pub server: Arc<ringfort_server::ServerShared>,
+    pub engine: Arc<ringfort_engine::EngineShared>,
     pub config: Arc<Fact<Config>>,
     /// The state of a requested shutdown.
     pub shutdown: Mutex<Shutdown>,
@@ -25,19 +25,19 @@ pub struct Shared {
     pub signals: Signals,
     pub history: Arc<History>,
     pub stream: Arc<SharedStream>,
-    pub persistence: Arc<ringfort_persistence::Shared>,
-    pub replication: Arc<ringfort_links::Shared>,
+    pub persistence: Arc<ringfort_persistence::PersistenceShared>,
+    pub replication: Arc<ringfort_links::LinksShared>,
     /// The current or last HOTKEYS session.
     pub hot_keys: Mutex<Option<Arc<HotKeySession>>>,
     pub queries: Queries,
     pub announcements: Announcements,
 }
 
-impl Shared {
+impl DataShared {
     /// Fails, with a message for the log, if the tier cannot be created, or the state of synchronous
     /// replication cannot be loaded.
     pub fn new(
-        server: Arc<ringfort_server::Shared>,
+        server: Arc<ringfort_server::ServerShared>,
         workers: usize,
         config: Config,
         hash_seeds: [u64; 4],
@@ -47,7 +47,7 @@ impl Shared {
     ) -> Result<Self, String> {
         // Member IDs are public, so they must not reveal a seed of the key hasher.
         let seed = BuildHasherDefault::<DefaultHasher>::default().hash_one(hash_seeds);
-        let engine = ringfort_engine::Shared::new(
+        let engine = ringfort_engine::EngineShared::new(
             Arc::clone(&server),
             workers,
             config.databases(),
@@ -57,20 +57,20 @@ impl Shared {
         let (history, config) =
             (Arc::new(History::new(replid, &engine)), Arc::new(Fact::new(config)));
         let now_s = server.started_ms / 1000;
-        let persistence = Arc::new(ringfort_persistence::Shared::new(
+        let persistence = Arc::new(ringfort_persistence::PersistenceShared::new(
             history.clone(),
             config.clone(),
             files,
             now_s,
         ));
-        let replication = ringfort_links::Shared::open(
+        let replication = ringfort_links::LinksShared::open(
             history.clone(),
             config.clone(),
             persistence.clone(),
             workers,
             seed,
         )?;
-        Ok(Shared {
+        Ok(DataShared {
             history,
             stream: Arc::default(),
             persistence,

@@ -25,7 +25,7 @@ use ringfort_server::conditions::Signal;
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 use ringfort_server::{Scheduler, lock};
 
-use crate::shared::Shared;
+use crate::shared::DataShared;
 use crate::worker::{Client, Worker, WorkerHandle};
 
 /// Handles SHUTDOWN and SHUTDOWN ABORT. A successful shutdown has no reply; the connection closes
@@ -383,7 +383,7 @@ fn lags(replica: &Replica, end: u64) -> bool {
 
 /// Logs how far each replica lags behind the replication offset `end`, after a shutdown's wait for
 /// replicas.
-fn log_replica_lag(shared: &Shared, end: u64) {
+fn log_replica_lag(shared: &DataShared, end: u64) {
     if lock(&shared.shutdown).stage == ShutdownStage::Aborted {
         return;
     }

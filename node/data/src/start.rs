@@ -24,7 +24,7 @@ use ringfort_server::{Message, Scheduler, Server, Settings, WorkerId, reactor};
 use crate::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
 use crate::maxmemory_warnings;
 use crate::settings::engine_settings;
-use crate::shared::Shared;
+use crate::shared::DataShared;
 use crate::usage::update_measuring;
 use crate::worker::{DataNode, Worker, WorkerHandle};
 
@@ -73,7 +73,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         Ok(member) => member,
         Err(error) => return fail(format_args!("{error}")),
     };
-    let shared = Shared::new(
+    let shared = DataShared::new(
         server,
         workers,
         loaded.config.clone(),
@@ -141,7 +141,7 @@ pub fn validate_workers(workers: usize) -> Result<(), String> {
 /// sends the result to `loaded`. `own_port` holds the sockets for clients that want this specific
 /// worker.
 fn start(
-    shared: Arc<Shared>,
+    shared: Arc<DataShared>,
     listeners: Option<Listeners>,
     own_port: Vec<OwnedFd>,
     map: Option<Arc<SlotMap>>,
@@ -156,7 +156,7 @@ fn start(
 }
 
 /// Sets the node's role. Call it before any worker runs.
-pub(super) fn set_initial_role(shared: &Shared) {
+pub(super) fn set_initial_role(shared: &DataShared) {
     let config = shared.config.current();
     if let Some((host, port)) = &config.replication.replicaof.0 {
         begin_as_replica(&shared.replication, host.to_string(), *port);
@@ -167,7 +167,7 @@ pub(super) fn set_initial_role(shared: &Shared) {
 /// Creates a worker on the current thread. With `loaded`, it loads the saved data and sends the
 /// result there.
 pub(super) fn create_worker(
-    shared: Arc<Shared>,
+    shared: Arc<DataShared>,
     sockets: Sockets,
     mailbox: Mailbox<Message>,
     map: Option<Arc<SlotMap>>,
@@ -202,14 +202,14 @@ pub(super) fn create_worker(
     worker
 }
 
-fn start_control(shared: Arc<Shared>, member: ringfort_control::Member) -> Start {
+fn start_control(shared: Arc<DataShared>, member: ringfort_control::Member) -> Start {
     Box::new(move |sockets, mailbox| {
         reactor::run(&create_control(&shared, sockets, mailbox, member))
     })
 }
 
 pub(super) fn create_control(
-    shared: &Arc<Shared>,
+    shared: &Arc<DataShared>,
     sockets: Sockets,
     mailbox: Mailbox<Message>,
     member: ringfort_control::Member,

@@ -37,7 +37,7 @@ use crate::cluster::{WorkerCluster, publish_on_bus, take_announced_map};
 use crate::cron::run_periodic_work;
 use crate::routing::Routing;
 use crate::search::{WorkerSearch, feed};
-use crate::shared::Shared;
+use crate::shared::DataShared;
 use crate::shutdown::signalled;
 use crate::throttle::{WriteThrottle, delay_write};
 use crate::usage::{WorkerUsage, count_propagated, count_usage};
@@ -54,7 +54,7 @@ pub type Client = ringfort_engine::Client<DataNode>;
 
 /// One worker's state outside the engine.
 pub struct DataNode {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<DataShared>,
     pub config: Arc<Version<Config>>,
     pub stream: Stream,
     pub persistence: Persistence<Worker>,

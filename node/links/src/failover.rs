@@ -15,7 +15,7 @@ use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{Client, Handle, lock};
 
 use crate::ack::{request_last_acks, wake_ack_waiters};
-use crate::{Context, Shared, next_ack};
+use crate::{Context, LinksShared, next_ack};
 
 /// Returns the value of INFO's `master_failover_state`.
 pub fn failover_word(cx: &impl Context) -> &'static str {
@@ -23,7 +23,7 @@ pub fn failover_word(cx: &impl Context) -> &'static str {
 }
 
 /// Returns the connected replicas in the form that the state machine of the FAILOVER command takes.
-fn replicas(shared: &Shared) -> Vec<Replica> {
+fn replicas(shared: &LinksShared) -> Vec<Replica> {
     // A synchronous shard is never handed to a replica that is not part of it.
     let is_synchronous = shared.synchronous.is_member();
     let all = shared.replicas();
@@ -81,7 +81,7 @@ async fn watch(cx: Handle<impl Context>, number: u64) {
 }
 
 /// Feeds acknowledgements and the time to the state machine, for as long as failover `number` waits.
-async fn watch_acks(cx: &Handle<impl Context>, shared: &Shared, number: u64) {
+async fn watch_acks(cx: &Handle<impl Context>, shared: &LinksShared, number: u64) {
     loop {
         let deadline_ms = lock(&shared.failover).next_timeout_ms();
         let acked = next_ack(cx, deadline_ms);

@@ -146,10 +146,10 @@ pub trait Host<N>: Service {
 }
 
 /// The state that all workers share. It changes rarely, and its locks are held briefly.
-pub struct Shared {
+pub struct LinksShared {
     history: Arc<History>,
     config: Arc<Fact<Config>>,
-    persistence: Arc<ringfort_persistence::Shared>,
+    persistence: Arc<ringfort_persistence::PersistenceShared>,
     synchronous: Arc<Synchronous>,
     /// A lock that serializes changes between the primary and replica roles.
     role_changes: AsyncMutex,
@@ -204,7 +204,7 @@ pub struct Shared {
 
 /// One worker's state.
 pub struct Replication {
-    shared: Arc<Shared>,
+    shared: Arc<LinksShared>,
     barrier: OutputBarrier<barrier::HeldOutput>,
     /// Whether a reader of the log was behind after this worker's last append.
     is_pressured: bool,
@@ -240,7 +240,7 @@ pub struct Replication {
 }
 
 impl Replication {
-    pub fn new(shared: Arc<Shared>) -> Replication {
+    pub fn new(shared: Arc<LinksShared>) -> Replication {
         Replication {
             shared,
             barrier: OutputBarrier::default(),
@@ -314,7 +314,7 @@ impl Counters {
 pub struct Replica {
     /// The client ID of the connection on which the replica asked for the sync.
     pub id: u64,
-    /// The value of [`Shared::histories`] before its PSYNC was answered.
+    /// The value of [`LinksShared::histories`] before its PSYNC was answered.
     history: u64,
     pub address: Mutex<String>,
     pub port: AtomicU16,
@@ -351,22 +351,22 @@ impl Replica {
     }
 }
 
-impl Shared {
+impl LinksShared {
     /// Fails, with a message for the log, if the state of synchronous replication cannot be loaded.
     pub fn open(
         history: Arc<History>,
         config: Arc<Fact<Config>>,
-        persistence: Arc<ringfort_persistence::Shared>,
+        persistence: Arc<ringfort_persistence::PersistenceShared>,
         workers: usize,
         seed: u64,
-    ) -> Result<Shared, String> {
+    ) -> Result<LinksShared, String> {
         let synchronous = Arc::new(Synchronous::open(&config.current(), workers, seed)?);
         let (member, own_history) = (Arc::clone(&synchronous), Arc::clone(&history));
         persistence.aof().set_mark_source(Arc::new(move || {
             let (offset, summary) = member.is_member().then(|| member.log_end(&own_history))?;
             Some(Mark { offset, summary: summary? })
         }));
-        Ok(Shared {
+        Ok(LinksShared {
             synchronous,
             history,
             config,

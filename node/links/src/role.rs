@@ -26,18 +26,18 @@ use crate::link::{self, update_follower};
 use crate::publish::replicate_keyless;
 use crate::serve::close_replicas;
 use crate::synchronous::driver::step_locked;
-use crate::{Context, Shared};
+use crate::{Context, LinksShared};
 
 /// Makes the node a replica before the workers start, so that it neither accepts writes nor
 /// expires keys while it loads.
-pub fn begin_as_replica(shared: &Shared, host: String, port: u16) {
+pub fn begin_as_replica(shared: &LinksShared, host: String, port: u16) {
     shared.history.update(|it| it.start_as_replica());
     shared.follower().set_primary(host, port, monotonic_us() / 1000);
 }
 
 /// Updates whether this node refuses to serve stale data (`replica-serve-stale-data no`).
 /// `is_up` is the new state of the link to its primary.
-pub fn update_stale(shared: &Shared, is_up: bool) {
+pub fn update_stale(shared: &LinksShared, is_up: bool) {
     let serves = shared.serves_stale.load(Relaxed);
     shared.history.restrictions.set(Cause::Stale, shared.history.is_replica() && !is_up && !serves);
 }

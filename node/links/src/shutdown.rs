@@ -6,7 +6,7 @@ use ringfort_server::tasks::AsyncMutexGuard;
 
 use crate::role::close_link;
 use crate::synchronous::driver::{reopen_link, step_locked};
-use crate::{Context, Shared};
+use crate::{Context, LinksShared};
 
 /// Keeps the primary and elections from changing the log and its ID while the data is stored. The
 /// caller pauses the writes of clients.
@@ -17,7 +17,7 @@ pub struct ClosedLink<'a> {
 }
 
 impl<'a> ClosedLink<'a> {
-    pub async fn begin(cx: &Handle<impl Context>, shared: &'a Shared) -> ClosedLink<'a> {
+    pub async fn begin(cx: &Handle<impl Context>, shared: &'a LinksShared) -> ClosedLink<'a> {
         let role_changes = shared.role_changes.lock().await;
         let had_link = shared.follower().is_following();
         // Holding the link is not enough, because a handshake can change the replication ID.

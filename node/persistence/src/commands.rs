@@ -12,7 +12,7 @@ use ringfort_server::{Handle, lock};
 
 use crate::append_only::rewrite::start_rewrite;
 use crate::snapshot::save::start_save;
-use crate::{Context, Shared, snapshot};
+use crate::{Context, PersistenceShared, snapshot};
 
 type Status = Result<&'static str, Error>;
 
@@ -39,9 +39,11 @@ pub async fn background_save(cx: &Handle<impl Context>, args: &Args<'_>, inside:
     if !inside && start_save(&mut *cx.borrow_mut()) {
         // Operators save, and then change or delete. The file must not have those writes.
         let before = lock(&shared.snapshot).snapshots;
-        let has_begun = move |shared: &Shared| lock(&shared.snapshot).snapshots != before;
+        let has_begun =
+            move |shared: &PersistenceShared| lock(&shared.snapshot).snapshots != before;
         let awaited = Arc::clone(&shared);
-        let is_busy = |shared: &Shared| shared.history.restrictions.forbid(Actions::SCRIPT_KEYS);
+        let is_busy =
+            |shared: &PersistenceShared| shared.history.restrictions.forbid(Actions::SCRIPT_KEYS);
         until(cx, move |_| has_begun(&awaited) || is_busy(&awaited)).await;
         if !has_begun(&shared) {
             snapshot::cancel_background_save(&mut *cx.borrow_mut());

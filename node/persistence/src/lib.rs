@@ -94,7 +94,7 @@ pub trait Host<N>: Sized {
 }
 
 /// The state that all workers share.
-pub struct Shared {
+pub struct PersistenceShared {
     history: Arc<History>,
     config: Arc<Fact<Config>>,
     /// The background executor that writes files, such as RDB snapshots, for the workers.
@@ -104,15 +104,15 @@ pub struct Shared {
     loading: Loading,
 }
 
-impl Shared {
+impl PersistenceShared {
     /// Returns the state of a node that has yet to load its files, and refuses commands until then.
     pub fn new(
         history: Arc<History>,
         config: Arc<Fact<Config>>,
         files: FileExecutor,
         now_s: i64,
-    ) -> Shared {
-        let shared = Shared {
+    ) -> PersistenceShared {
+        let shared = PersistenceShared {
             append_only: AppendOnly::new(Arc::clone(&history.restrictions)),
             snapshot: Mutex::new(SnapshotState::new(now_s)),
             loading: Loading::default(),
@@ -132,7 +132,7 @@ impl Shared {
 
 /// One worker's state.
 pub struct Persistence<C> {
-    shared: Arc<Shared>,
+    shared: Arc<PersistenceShared>,
     snapshot: WorkerSnapshot<C>,
     aof: AofProgress,
     /// This worker's part of the databases that a load is filling. `None` if there is no load.
@@ -140,7 +140,7 @@ pub struct Persistence<C> {
 }
 
 impl<C> Persistence<C> {
-    pub fn new(shared: Arc<Shared>) -> Self {
+    pub fn new(shared: Arc<PersistenceShared>) -> Self {
         let (snapshot, aof) = (WorkerSnapshot::new(), AofProgress::new(Arc::clone(&shared)));
         Persistence { shared, snapshot, aof, load: None }
     }

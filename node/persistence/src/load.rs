@@ -45,12 +45,12 @@ use ringfort_store::{Collection, Database, Key, OwnedEntry};
 
 use crate::pace::Pace;
 use crate::rdb_source::RdbSource;
-use crate::{Context, PersistenceError, Shared};
+use crate::{Context, PersistenceError, PersistenceShared};
 
 /// The exclusive right to load data, released on drop. It is needed because each worker has only
 /// one [`LoadTarget`]. Its number identifies stale messages from earlier loads.
 pub struct LoadGuard {
-    shared: Arc<Shared>,
+    shared: Arc<PersistenceShared>,
     number: u64,
 }
 

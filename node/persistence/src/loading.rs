@@ -8,7 +8,7 @@ use ringfort_engine::scripts::Library;
 use ringfort_search::indexes::Blueprint;
 use ringfort_server::holds::{Actions, Cause};
 
-use crate::Shared;
+use crate::PersistenceShared;
 
 /// The state and progress of loading a dataset.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub struct Loading {
     pub(crate) indexes: Mutex<Blueprint>,
 }
 
-impl Shared {
+impl PersistenceShared {
     /// Resets the progress for a new load, and enters `mode`.
     pub fn begin_loading(&self, mode: Option<Cause>, total_bytes: u64, now_s: i64) {
         let loading = &self.loading;

@@ -41,7 +41,7 @@ use ringfort_net::listen::is_stale_socket;
 use ringfort_net::{Backend, RingError};
 use ringfort_resp::log_text;
 use ringfort_server::log::{self, Level};
-use ringfort_server::{Shared, os_error_text};
+use ringfort_server::{ServerShared, os_error_text};
 pub use signals::{ShutdownSignal, Signals};
 use supervision::Supervisor;
 
@@ -117,13 +117,13 @@ pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::
 
 /// Creates the state that a role's `threads` event loop threads share, and selects their driver.
 /// An error is already logged; the caller should exit with status 1.
-pub fn server_state(config: &Config, threads: usize) -> Result<Arc<Shared>, RingError> {
+pub fn server_state(config: &Config, threads: usize) -> Result<Arc<ServerShared>, RingError> {
     let backend = match config.threading.io_backend {
         IoBackend::Auto => Backend::Auto,
         IoBackend::IoUring => Backend::IoUring,
         IoBackend::Epoll => Backend::Epoll,
     };
-    let shared = Shared::new(threads, backend, crate::random::hex());
+    let shared = ServerShared::new(threads, backend, crate::random::hex());
     shared.map(Arc::new).inspect_err(|error| ringfort_server::warning!("{error}"))
 }
 

@@ -32,11 +32,11 @@ type Waker = Box<dyn Fn(ShutdownSignal) + Send>;
 /// simulations, is connected to no signal.
 #[derive(Clone, Default)]
 pub struct Signals {
-    shared: Arc<Shared>,
+    shared: Arc<ReceivedSignals>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct ReceivedSignals {
     /// The latest [`ShutdownSignal`] that the server has not picked up yet, as a number, or 0 if
     /// there is none.
     news: AtomicU8,

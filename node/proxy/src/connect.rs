@@ -8,9 +8,9 @@ use ringfort_net::Stream;
 use ringfort_routing::cluster_slots::Address;
 use ringfort_server::outgoing::{self, Target};
 
-use super::{Handle, Shared};
+use super::{Handle, ProxyShared};
 
-impl Shared {
+impl ProxyShared {
     /// Whether the proxy's connections to nodes and sentinels use TLS. Either `tls-cluster` or
     /// `tls-replication` enables it, so that the nodes' configuration also works for their proxies.
     fn uses_tls(&self) -> bool {

@@ -71,7 +71,7 @@ type Client = ringfort_server::Client<Proxy>;
 type Handle = ringfort_server::Handle<Proxy>;
 
 /// The state that all workers of the proxy share.
-struct Shared {
+struct ProxyShared {
     backends: Backends,
     config: Arc<Fact<Config>>,
     view: Arc<Fact<TopologyView>>,
@@ -92,7 +92,7 @@ struct Shared {
 struct Proxy {
     server: Server<Proxy>,
     delayed: DelayedOutput,
-    shared: Arc<Shared>,
+    shared: Arc<ProxyShared>,
     config: Arc<Version<Config>>,
     places: RoutingTable,
     /// All backend nodes that this proxy worker has ever known, indexed by node number.

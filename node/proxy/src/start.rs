@@ -17,7 +17,7 @@ use ringfort_server::{Server, reactor};
 use super::backends::{self, BackendTopology};
 use super::groups::{Groups, Moves};
 use super::routing::{RoutingTable, TopologyView};
-use super::{Proxy, Shared, Stats, answer, own_upstreams, subscriptions, topology};
+use super::{Proxy, ProxyShared, Stats, answer, own_upstreams, subscriptions, topology};
 
 /// The number of file descriptors that a proxy reserves for the backend connections that its
 /// configuration does not predict: to discovered nodes, for other databases, and for single clients.
@@ -69,7 +69,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         }
         BackendTopology::Cluster(_) | BackendTopology::Ring { .. } => None,
     };
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(ProxyShared {
         search: super::search::Search::default(),
         connection_name: groups.as_ref().map(Groups::connection_name),
         backends,
@@ -116,8 +116,8 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
 /// gets the listeners and any resharding state. It also discovers the topology, and signals
 /// `looked` after its first attempt.
 fn start(
-    server: Arc<ringfort_server::Shared>,
-    shared: Arc<Shared>,
+    server: Arc<ringfort_server::ServerShared>,
+    shared: Arc<ProxyShared>,
     first: Option<(Listeners, Option<Groups>)>,
     looked: mpsc::Sender<()>,
 ) -> Start {

@@ -17,7 +17,7 @@ use ringfort_resp::log_text;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
-use ringfort_server::{Server, Shared, log, os_error_text, reactor};
+use ringfort_server::{Server, ServerShared, log, os_error_text, reactor};
 
 use super::{ConfigWrites, Sentinel};
 
@@ -117,7 +117,7 @@ pub fn machine(loaded: &LoadedConfig, seed: u64, now_ms: u64) -> Result<Machine,
 }
 
 fn start(
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     machine: Machine,
     config: Config,
     listeners: Listeners,

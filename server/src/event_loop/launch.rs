@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 
 use ringfort_net::{DriverOptions, Mailbox, Sockets, Waker, cpu, mesh};
 
-use crate::state::shared::Shared;
+use crate::state::shared::ServerShared;
 use crate::support::message::Message;
 
 /// The number of unread messages that one worker may have in another worker's mailbox before
@@ -48,7 +48,7 @@ pub struct Running {
 pub fn launch(
     name: &str,
     cpus: &[usize],
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerShared>,
     starts: Vec<Start>,
 ) -> Result<Running, LaunchError> {
     assert_eq!(starts.len(), shared.workers.len(), "the drivers wait for every worker");

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::state::holds::Holds;
-use crate::state::shared::Shared;
+use crate::state::shared::ServerShared;
 use crate::stats::acl_log::Denied;
 use crate::stats::counters::ServerStats;
 use crate::support::process;
@@ -19,7 +19,7 @@ pub fn write_denied<'s>(text: &mut String, workers: impl Iterator<Item = &'s Ser
 
 /// The role-specific values in the `server` section of INFO.
 pub struct ProcessInfo<'a> {
-    pub shared: &'a Shared,
+    pub shared: &'a ServerShared,
     pub mode: &'a str,
     pub supervised: &'a str,
     pub port: u16,

@@ -33,7 +33,7 @@ pub trait Scheduler: Sized + 'static {
     /// Has the event loop finish `call` once `condition` holds.
     fn add_condition(&mut self, call: u64, condition: Condition<Self>);
 
-    /// See [`Shared::block_moves`](crate::Shared::block_moves).
+    /// See [`ServerShared::block_moves`](crate::ServerShared::block_moves).
     fn block_moves(&self) -> MoveBlock;
 
     fn admit_arrivals(&mut self);

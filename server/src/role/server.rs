@@ -27,7 +27,7 @@ use crate::state::handshakes::Handshakes;
 use crate::state::holds::Holds;
 use crate::state::monitors::Monitors;
 use crate::state::settings::Settings;
-use crate::state::shared::Shared;
+use crate::state::shared::ServerShared;
 use crate::state::stalled::StalledClients;
 use crate::state::targets::Targets;
 use crate::state::time_budget::TimeBudget;
@@ -49,7 +49,7 @@ pub(crate) type Condition<R> = Rc<dyn Fn(&mut R) -> bool>;
 pub struct Server<R: Service> {
     id: usize,
     workers: usize,
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     settings: Settings,
     /// [`Settings::slow_ns_min`], cached because every command of a script is compared with it.
     slow_ns_min: u64,
@@ -106,7 +106,7 @@ impl<R: Service> Server<R> {
     /// clients; further threads, such as the cluster's control thread, may follow them.
     pub fn new(
         workers: usize,
-        shared: Arc<Shared>,
+        shared: Arc<ServerShared>,
         settings: Settings,
         sockets: Sockets,
         mailbox: Mailbox<Message>,
@@ -186,7 +186,7 @@ impl<R: Service> Server<R> {
     }
 
     #[inline]
-    pub fn shared(&self) -> &Arc<Shared> {
+    pub fn shared(&self) -> &Arc<ServerShared> {
         &self.shared
     }
 

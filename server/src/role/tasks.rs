@@ -64,7 +64,7 @@ impl Steps {
 
     /// Calls `look` for each of the worker's connections, yielding periodically. Connections that
     /// open or close meanwhile may be missed, and so may those that move, unless the caller has
-    /// [blocked](crate::Shared::block_moves) that.
+    /// [blocked](crate::ServerShared::block_moves) that.
     pub async fn each_connection<R: Role>(
         &mut self,
         worker: &Handle<R>,

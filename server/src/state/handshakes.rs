@@ -14,7 +14,7 @@ use ringfort_net::handshaker::Handshaker;
 use ringfort_tls::{PeerKind, TlsError};
 
 use crate::state::settings::Settings;
-use crate::state::shared::Shared;
+use crate::state::shared::ServerShared;
 
 /// The number of concurrent TLS handshakes that a worker may have even when `maxclients` is
 /// reached. A client over `maxclients` can receive its error only after a handshake.
@@ -52,7 +52,7 @@ impl Handshakes {
     /// handshake's number and a future for its result.
     pub(crate) fn begin(
         &mut self,
-        shared: &Shared,
+        shared: &ServerShared,
         workers: usize,
         socket: OwnedFd,
         callers: PeerKind,
@@ -79,7 +79,7 @@ impl Handshakes {
 
     /// Aborts the oldest handshakes while they have timed out or there are too many for
     /// `maxclients`. Returns how many it aborted.
-    pub(crate) fn limit(&mut self, shared: &Shared, settings: &Settings, now_ms: u64) -> u64 {
+    pub(crate) fn limit(&mut self, shared: &ServerShared, settings: &Settings, now_ms: u64) -> u64 {
         let mut aborted = 0;
         while let Some((&number, oldest)) = self.under_way.first_key_value() {
             let all = shared.clients.load(Relaxed) + shared.handshakes.load(Relaxed);
@@ -95,7 +95,7 @@ impl Handshakes {
     }
 
     /// Stops counting handshake `number`, which has ended.
-    pub(crate) fn forget(&mut self, shared: &Shared, number: u64) {
+    pub(crate) fn forget(&mut self, shared: &ServerShared, number: u64) {
         if self.under_way.remove(&number).is_some() {
             shared.handshakes.fetch_sub(1, Relaxed);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::connection::id::ConnectionId;
-use crate::state::shared::Shared;
+use crate::state::shared::ServerShared;
 use crate::support::mutex::lock;
 
 /// A worker with this many bytes of queued lines is behind, or with 1/32 of `maxmemory` if that is
@@ -14,7 +14,7 @@ const LINES_BYTES_MAX: usize = 64 << 20;
 const EXCESS_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Monitors {
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     worker: usize,
     connections: Vec<ConnectionId>,
     /// For each worker, whether it has yet to be notified of queued lines.
@@ -25,7 +25,7 @@ pub(crate) struct Monitors {
 }
 
 impl Monitors {
-    pub(crate) fn new(shared: Arc<Shared>, worker: usize) -> Self {
+    pub(crate) fn new(shared: Arc<ServerShared>, worker: usize) -> Self {
         let unnotified = vec![false; shared.workers.len()];
         let excess_bytes = vec![0; shared.workers.len()];
         Monitors {

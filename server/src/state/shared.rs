@@ -49,7 +49,7 @@ pub(crate) struct HttpRequests {
 }
 
 #[derive(Debug)]
-pub struct Shared {
+pub struct ServerShared {
     pub workers: Vec<WorkerCounters>,
     pub drivers: Drivers,
     pub executor: Arc<Executor>,
@@ -77,7 +77,7 @@ pub struct Shared {
     /// Each running event loop holds a read lock, so a write lock waits until all have ended.
     pub(crate) running_loops: RwLock<()>,
     /// A resource, such as the reservation of CPUs, that is held until the workers stop serving;
-    /// see [`Shared::keep_while_serving`].
+    /// see [`ServerShared::keep_while_serving`].
     kept: Mutex<Option<Box<dyn Debug + Send>>>,
     /// The `run_id` of INFO: forty hexadecimal digits, generated at each startup.
     pub run_id: String,
@@ -85,11 +85,11 @@ pub struct Shared {
     pub started_ms: i64,
 }
 
-impl Shared {
+impl ServerShared {
     /// Creates the state about clients that all workers share. `workers` counts all event loop
     /// threads, including those without clients. Fails if `backend` is unavailable.
     pub fn new(workers: usize, backend: Backend, run_id: String) -> Result<Self, RingError> {
-        Ok(Shared {
+        Ok(ServerShared {
             drivers: Drivers::select(backend, workers)?,
             executor: Arc::new(Executor::new(workers)),
             workers: (0..workers).map(|_| WorkerCounters::default()).collect(),

@@ -13,8 +13,8 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_server::launch::{Running, Start, launch};
 use ringfort_server::session::Session;
 use ringfort_server::{
-    Client, Connection, ConnectionId, Flow, Handle, Peers, Role, Server, Service, Settings, Shared,
-    commands, reactor, start_task,
+    Client, Connection, ConnectionId, Flow, Handle, Peers, Role, Server, ServerShared, Service,
+    Settings, commands, reactor, start_task,
 };
 
 pub struct Tiny {
@@ -96,20 +96,20 @@ async fn answer(client: Client<Tiny>, which: NodeCommand, args: OwnedArgs) -> Ve
 }
 
 /// Starts a minimal test server with `workers` workers on a free port, and runs `first` as a task
-/// on worker 0. Returns the port, the shared state and the workers. Set [`Shared::shutting_down`]
+/// on worker 0. Returns the port, the shared state and the workers. Set [`ServerShared::shutting_down`]
 /// to stop them.
 pub fn start<T>(
     workers: usize,
     settings: Settings,
     first: impl FnOnce(Handle<Tiny>) -> T + Send + 'static,
-) -> (u16, Arc<Shared>, Running)
+) -> (u16, Arc<ServerShared>, Running)
 where
     T: Future<Output = ()> + 'static,
 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let shared =
-        Arc::new(Shared::new(workers, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
+        Arc::new(ServerShared::new(workers, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let mut once = Some((OwnedFd::from(listener), first));
     let starts = (0..workers).map(|_| {
         let (shared, settings, once) = (Arc::clone(&shared), settings.clone(), once.take());

@@ -24,7 +24,7 @@ use super::directory::Directory;
 use super::node::{create_shared, now_us};
 use super::resp::{Frame, Words, encode, words};
 use super::{Random, run_ignored_test};
-use crate::shared::Shared;
+use crate::shared::DataShared;
 use crate::start::create_worker;
 
 /// The workload and the number of workers of a counted process.
@@ -83,7 +83,7 @@ struct Outcome {
 
 /// Runs a worker until its turns end.
 fn run_worker(
-    shared: Arc<Shared>,
+    shared: Arc<DataShared>,
     mailbox: Mailbox<Message>,
     turns: mpsc::Receiver<Turn>,
     outcomes: mpsc::Sender<Outcome>,

@@ -31,7 +31,7 @@ use ringfort_store::{Database, swap_thread_dataset_bytes};
 use super::model::Model;
 use super::{Random, stored};
 use crate::cluster::Control;
-use crate::shared::Shared;
+use crate::shared::DataShared;
 use crate::start::{create_control, create_worker, set_initial_role};
 use crate::worker::Worker;
 
@@ -92,7 +92,7 @@ impl Wake for Woken {
 
 pub struct Node {
     pub network: Network,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<DataShared>,
     workers: Vec<SimulatedThread<Worker>>,
     /// `None` outside cluster mode.
     control: Option<SimulatedThread<Control>>,
@@ -445,7 +445,7 @@ pub fn create_shared(
     workers: usize,
     text: &str,
     random: &mut Random,
-) -> (Arc<Shared>, Option<Member>, impl Future<Output = ()> + use<>) {
+) -> (Arc<DataShared>, Option<Member>, impl Future<Output = ()> + use<>) {
     let mut loader = Loader::new();
     loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
     if HAS_TIER.get() {
@@ -456,10 +456,10 @@ pub fn create_shared(
     let node_id = std::array::from_fn(|at| seeds[at / 8].to_le_bytes()[at % 8]);
     let member = Member::load(&config, workers, node_id).unwrap();
     let threads = workers + member.iter().len();
-    let server = ringfort_server::Shared::new(threads, Backend::Epoll, id.clone()).unwrap();
+    let server = ringfort_server::ServerShared::new(threads, Backend::Epoll, id.clone()).unwrap();
     let (executor, files) = FileExecutor::simulated();
     let shared =
-        Shared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
+        DataShared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
     let shared = Arc::new(shared.unwrap());
     set_initial_role(&shared);
     (shared, member, files)

@@ -53,7 +53,7 @@ use ringfort_server::{Connection, ConnectionId, ConnectionKind, Peers, Wait};
 
 use crate::join::log_with_records;
 use crate::publish::log_grew;
-use crate::{Context, Shared};
+use crate::{Context, LinksShared};
 
 /// Tells a Ringfort primary not to wait for this node to resume its sync.
 const CANCEL: [&str; 3] = ["REPLCONF", "ringfort-cancel", "1"];
@@ -348,7 +348,7 @@ fn forget_history_if_partial(cx: &impl Context, error: &FatalError) {
     }
 }
 
-fn lose_data(shared: &Shared) {
+fn lose_data(shared: &LinksShared) {
     shared.history.update(|it| it.lose_data(ringfort_process::random::replid()));
     shared.synchronous.machine().handle_data_lost();
 }
@@ -420,7 +420,7 @@ pub fn break_link<C: Context>(cx: &mut C, connection: &mut Connection<C>, reason
     cx.server_mut().mark_dirty(connection.index(), connection);
 }
 
-fn log_broken_stream(shared: &Shared, reason: &str) {
+fn log_broken_stream(shared: &LinksShared, reason: &str) {
     ringfort_server::warning!(
         "{} This replica cannot follow its master's replication stream: {reason}",
         log_text::CRITICAL
@@ -609,7 +609,7 @@ fn watch_connection<C: Context>(
 }
 
 /// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
-fn push_ack(output: &mut Vec<u8>, shared: &Shared) {
+fn push_ack(output: &mut Vec<u8>, shared: &LinksShared) {
     let (mut applied, synced) = (shared.history.log.end(), shared.persistence.aof().synced());
     if shared.synchronous.is_member() && shared.synchronous.machine().acknowledges_only_synced() {
         applied = applied.min(synced.unwrap_or(0));

@@ -12,7 +12,7 @@ use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{Handle, lock};
 
 use crate::role::update_restrictions;
-use crate::{Context, Shared};
+use crate::{Context, LinksShared};
 
 /// How long commands wait before they are refused. An election takes a few milliseconds.
 const PATIENCE_MS: u64 = 1000;
@@ -25,7 +25,7 @@ pub(super) struct Announced {
 }
 
 /// Keeps a starting node from serving or changing its data before it is elected.
-pub fn restrict_at_start(shared: &Shared) {
+pub fn restrict_at_start(shared: &LinksShared) {
     let machine = shared.synchronous.machine();
     if machine.is_candidate() {
         shared.history.update(|it| it.start_as_replica());
@@ -36,7 +36,7 @@ pub fn restrict_at_start(shared: &Shared) {
         Some(machine.service()).filter(|it| *it == Service::Everything);
 }
 
-fn restrict(shared: &Shared, service: Service) {
+fn restrict(shared: &LinksShared, service: Service) {
     let restrictions = &shared.history.restrictions;
     // In this order, writes are refused throughout a change between the two restricted states.
     restrictions.set(Cause::NoQuorum, service != Service::Everything);

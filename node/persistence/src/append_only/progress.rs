@@ -5,10 +5,10 @@ use std::sync::Arc;
 use ringfort_server::lock;
 
 use crate::append_only::Appender;
-use crate::{Context, Shared};
+use crate::{Context, PersistenceShared};
 
 pub struct AofProgress {
-    shared: Arc<Shared>,
+    shared: Arc<PersistenceShared>,
     /// The cached appender, or `None` without an AOF, and its [generation](super::AppendOnly::generation).
     appender: Option<Arc<Appender>>,
     generation: u64,
@@ -21,7 +21,7 @@ pub struct AofProgress {
 }
 
 impl AofProgress {
-    pub(crate) fn new(shared: Arc<Shared>) -> AofProgress {
+    pub(crate) fn new(shared: Arc<PersistenceShared>) -> AofProgress {
         let (awaited, synced_seen) = (None, None);
         AofProgress { shared, appender: None, generation: 0, log_end: 0, awaited, synced_seen }
     }

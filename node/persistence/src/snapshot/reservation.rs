@@ -8,7 +8,7 @@ use ringfort_server::{Handle, lock};
 
 use crate::snapshot::sinks::update_merger;
 use crate::snapshot::timeline::Timeline;
-use crate::{Context, Shared, configure_appender};
+use crate::{Context, PersistenceShared, configure_appender};
 
 /// The state and statistics of snapshots that all workers share.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl SnapshotState {
     }
 }
 
-impl Shared {
+impl PersistenceShared {
     pub fn is_snapshot_running(&self) -> bool {
         lock(&self.snapshot).schedule.is_busy()
     }

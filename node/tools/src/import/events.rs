@@ -31,9 +31,9 @@ const QUEUE_BYTES_MAX: usize = 512 << 20;
 const EVENT_CLASSES: &str = "g$lshzxetd";
 
 /// The threads end when this is dropped.
-pub struct Events(Arc<Shared>);
+pub struct Events(Arc<EventInbox>);
 
-struct Shared {
+struct EventInbox {
     queue: Mutex<Queue>,
     has_keys: Condvar,
 }
@@ -69,7 +69,7 @@ impl Events {
             counts: vec![0; primaries.len()],
             ..Queue::default()
         };
-        let shared = Arc::new(Shared { queue: Mutex::new(queue), has_keys: Condvar::new() });
+        let shared = Arc::new(EventInbox { queue: Mutex::new(queue), has_keys: Condvar::new() });
         for (primary, server) in primaries.iter_mut().enumerate() {
             let mut server = connect_again(server, &endpoint.access)?;
             server.call(&["PSUBSCRIBE", "__keyevent@*__:*"])?;
@@ -185,7 +185,7 @@ fn listen(
     mut server: Server,
     primary: usize,
     only: Option<u32>,
-    shared: &Weak<Shared>,
+    shared: &Weak<EventInbox>,
 ) -> Result<()> {
     let mut ping = Vec::new();
     write_command(&mut ping, [&b"PING"[..]].into_iter());
