@@ -36,8 +36,8 @@ pub enum Step {
     /// Send changes until few are left, or none if writes are paused.
     CatchUp,
     /// Ask [`may_hold_writes`](crate::machine::Machine::may_hold_writes), and pass its answer to
-    /// [`Handover::handle_turn`].
-    RequestTurn,
+    /// [`Handover::handle_pause_permission`].
+    RequestPause,
     /// Wait in this stage until the [`Signals`] change, and then catch up. It may end early.
     Wait(MigrationStage),
     /// Pause writes on all workers, and let the running ones finish.
@@ -66,8 +66,8 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Records the answer to [`Step::RequestTurn`]: whether this migration may pause writes now.
-    pub fn handle_turn(&mut self, may_pause: bool) {
+    /// Records the answer to [`Step::RequestPause`]: whether this migration may pause writes now.
+    pub fn handle_pause_permission(&mut self, may_pause: bool) {
         self.may_pause = may_pause;
     }
 
@@ -85,7 +85,7 @@ impl Handover {
             }
             (_, None) => {
                 self.requested_at = Some(ended_copies);
-                Step::RequestTurn
+                Step::RequestPause
             }
             (Some(Step::CatchUp), Some(_)) => Step::ConfirmCommit,
             (Some(Step::ConfirmCommit), Some(_)) => Step::SendReady,
@@ -122,8 +122,8 @@ mod tests {
 
     fn after_request(may_pause: bool) -> Handover {
         let mut handover = Handover::default();
-        check(&mut handover, ended(0), &[SendSnapshot, CatchUp, RequestTurn]);
-        handover.handle_turn(may_pause);
+        check(&mut handover, ended(0), &[SendSnapshot, CatchUp, RequestPause]);
+        handover.handle_pause_permission(may_pause);
         handover
     }
 
@@ -137,21 +137,21 @@ mod tests {
     fn a_refused_pause_is_requested_again_only_after_a_copy_has_ended() {
         let mut handover = after_request(false);
         check(&mut handover, ended(0), &[Wait(Following); 2]);
-        check(&mut handover, ended(1), &[RequestTurn]);
-        handover.handle_turn(true);
+        check(&mut handover, ended(1), &[RequestPause]);
+        handover.handle_pause_permission(true);
         check(&mut handover, ended(1), &[PAUSE]);
     }
 
     #[test]
     fn an_end_that_overtakes_the_refusal_is_not_missed() {
-        check(&mut after_request(false), ended(1), &[RequestTurn]);
+        check(&mut after_request(false), ended(1), &[RequestPause]);
     }
 
     #[test]
     fn a_halted_handover_does_not_ask_to_pause() {
         let mut handover = Handover::default();
         check(&mut handover, halted(true, false), &[SendSnapshot, CatchUp, Wait(Following)]);
-        check(&mut handover, ended(0), &[RequestTurn]);
+        check(&mut handover, ended(0), &[RequestPause]);
     }
 
     #[test]

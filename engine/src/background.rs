@@ -4,7 +4,7 @@
 //! Such work takes whichever stripes are free. Slow scripts can pass a stripe on to each other
 //! without it ever being free, so work that has missed a stripe also queues for it, as a task.
 
-use ringfort_core::keyspace::guards::{Loan, StripeGuard};
+use ringfort_core::keyspace::guards::{ParkedRef, StripeGuard};
 
 use crate::conflicts::Requester;
 use crate::key_access::KeyAccess;
@@ -21,14 +21,14 @@ pub enum BackgroundWork {
 #[derive(Default)]
 pub struct QueuedWork([bool; 3]);
 
-/// Runs a step of background work, which may lock stripes, and can use those of `loan`.
+/// Runs a step of background work, which may lock stripes, and can use those of `parked_ref`.
 pub fn step<W: KeyAccess, T>(
     worker: &mut W,
-    loan: Option<&Loan>,
+    parked_ref: Option<&ParkedRef>,
     step: impl FnOnce(&mut W) -> T,
 ) -> T {
-    match loan {
-        Some(loan) => worker.inside(loan, step),
+    match parked_ref {
+        Some(parked_ref) => worker.inside(parked_ref, step),
         None => step(&mut StripeGuard::new(worker)),
     }
 }
@@ -38,7 +38,7 @@ pub fn step<W: KeyAccess, T>(
 pub fn queue_for_missed_stripes<W: KeyAccess>(
     worker: &mut W,
     work: BackgroundWork,
-    resume: impl FnOnce(&mut W, &Loan) + 'static,
+    resume: impl FnOnce(&mut W, &ParkedRef) + 'static,
 ) {
     let missed = worker.keyspace().lock_set().take_missed();
     if missed.is_empty() || std::mem::replace(&mut worker.queued_work().0[work as usize], true) {
@@ -51,7 +51,7 @@ pub fn queue_for_missed_stripes<W: KeyAccess>(
     let handle = worker.task_handle();
     worker.spawn(async move {
         let locked = lock_for(&handle, missed, requester).await;
-        resume(&mut handle.borrow_mut(), &locked.loan());
+        resume(&mut handle.borrow_mut(), &locked.parked_ref());
         handle.borrow_mut().queued_work().0[work as usize] = false;
         locked.release(&handle);
     });

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::effects::Effects;
-use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
@@ -31,7 +31,7 @@ pub struct Client<N: Node> {
     /// The name of the command that has started the task.
     pub(crate) command: &'static str,
     /// The locks of the enclosing transaction or script, if there is one.
-    enclosing: Option<Loan>,
+    enclosing: Option<ParkedRef>,
     pub(crate) admission: Option<Rc<Admission>>,
     /// `proto-max-bulk-len` when the task began. A lower one could fail a unit halfway.
     pub(crate) string_bytes_max: usize,
@@ -157,7 +157,7 @@ impl<N: Node> Client<N> {
     /// Makes the client's next commands part of the transaction or script that holds `locked`.
     pub fn run_inside(&mut self, locked: &TaskGuard) {
         self.client.inside = true;
-        self.enclosing = Some(locked.loan());
+        self.enclosing = Some(locked.parked_ref());
     }
 
     /// Locks `stripes`, unless the enclosing transaction already holds them. Fails with BUSY if a
@@ -270,7 +270,7 @@ impl<N: Node> Client<N> {
     /// Runs `work` with access to the `locked` stripes. Its effects wait for [`Client::leave`].
     pub fn record<T>(&self, locked: &TaskGuard, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
         let mut worker = self.worker.borrow_mut();
-        worker.record(&mut self.effects(), |worker| locked.loan().with(worker, work))
+        worker.record(&mut self.effects(), |worker| locked.parked_ref().with(worker, work))
     }
 
     /// Adds the effects that the command has had on another worker.

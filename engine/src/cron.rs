@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_core::maintenance::active_expiry;
 use ringfort_resp::slot::STRIPES;
 use ringfort_store::{DetachedTables, epoch};
@@ -113,8 +113,8 @@ impl<N: Node> Worker<N> {
         self.keyspace().followers.expire_tickets(stripe, self.server().now().wall_ms);
     }
 
-    /// Removes expired keys for at most one time slice, from the free stripes and those of `loan`.
-    fn run_active_expiry(&mut self, loan: Option<&Loan>) {
+    /// Removes expired keys for at most one time slice, from the free stripes and those of `parked_ref`.
+    fn run_active_expiry(&mut self, parked_ref: Option<&ParkedRef>) {
         let is_backlogged = self.pubsub().are_events_backlogged();
         self.cron_mut().expiry_unfinished = is_backlogged;
         // An AOF that is being loaded may still contain commands for keys that have since expired.
@@ -125,11 +125,11 @@ impl<N: Node> Worker<N> {
         let from = ringfort_net::clock::monotonic_us();
         loop {
             let now = self.expiry_horizon_ms();
-            let step = background::step(self, loan, |worker| {
+            let step = background::step(self, parked_ref, |worker| {
                 active_expiry::step(worker.keyspace_mut(), now, EXPIRY_STEP_ENTRIES)
             });
             if step.finished_pass {
-                self.load_expiring_hashes(loan, now);
+                self.load_expiring_hashes(parked_ref, now);
                 break;
             }
             if ringfort_net::clock::monotonic_us() - from > EXPIRY_SLICE_US {
@@ -141,8 +141,8 @@ impl<N: Node> Worker<N> {
         let took_us = ringfort_net::clock::monotonic_us() - from;
         self.keyspace_mut().stats.expire_cycle_cpu_us += took_us;
         self.server_mut().note_latency("expire-cycle", took_us);
-        background::queue_for_missed_stripes(self, BackgroundWork::Expiry, |worker, loan| {
-            worker.run_active_expiry(Some(loan));
+        background::queue_for_missed_stripes(self, BackgroundWork::Expiry, |worker, parked_ref| {
+            worker.run_active_expiry(Some(parked_ref));
         });
         self.publish_key_events();
     }

@@ -1,6 +1,6 @@
 //! The part of a worker that code outside the engine needs to use keys.
 
-use ringfort_core::keyspace::guards::{Loan, LockHolder, ParkedStripes};
+use ringfort_core::keyspace::guards::{LockHolder, ParkedRef, ParkedStripes};
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_resp::error::Error;
 use ringfort_server::holds::{self, Cause, Causes};
@@ -48,7 +48,7 @@ pub trait KeyAccess: Scheduler + LockHolder {
     fn publish_propagated(&mut self);
 
     /// See [`Worker::inside`].
-    fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Self) -> T) -> T;
+    fn inside<T>(&mut self, parked_ref: &ParkedRef, work: impl FnOnce(&mut Self) -> T) -> T;
 
     /// Waits for `stripes`. A client fails while a long-running script holds any.
     fn lock_or_refuse(
@@ -117,8 +117,8 @@ impl<N: Node> KeyAccess for Worker<N> {
         Worker::publish_propagated(self);
     }
 
-    fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Self) -> T) -> T {
-        Worker::inside(self, loan, work)
+    fn inside<T>(&mut self, parked_ref: &ParkedRef, work: impl FnOnce(&mut Self) -> T) -> T {
+        Worker::inside(self, parked_ref, work)
     }
 
     fn lock_or_refuse(

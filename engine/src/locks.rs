@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::effects::Effects;
-use ringfort_core::keyspace::guards::{Loan, LockHolder, LockedKeys, ParkedStripes, StripeGuard};
+use ringfort_core::keyspace::guards::{
+    LockHolder, LockedKeys, ParkedRef, ParkedStripes, StripeGuard,
+};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_resp::error::Error;
@@ -43,7 +45,7 @@ impl<N: Node> LockHolder for Worker<N> {
     fn before_unlock(&mut self) {
         // Another worker would block if it needed the visited stripes.
         #[cfg(feature = "simulation")]
-        if !self.keyspace().lock_set().is_visiting() {
+        if !self.keyspace().lock_set().holds_latch() {
             ringfort_net::simulation::preempt();
         }
 
@@ -59,7 +61,7 @@ impl<N: Node> LockHolder for Worker<N> {
 /// freed, which saves a third copy. Its stripe stays locked until [`Worker::unlock_kept`].
 #[inline(always)]
 pub fn end_command<N: Node>(mut worker: Locked<N>) {
-    if worker.keyspace().propagated.has_reference() && !worker.keyspace().lock_set().is_visiting() {
+    if worker.keyspace().propagated.has_reference() && !worker.keyspace().lock_set().holds_latch() {
         worker.stripe_waits_mut().has_kept_locks = true;
         return worker.keep();
     }
@@ -188,7 +190,7 @@ impl<N: Node> Worker<N> {
         // Never wait for a lock while holding another one: that could deadlock.
         self.unlock_kept();
         let priority = self.stripe_waits().priority;
-        let is_turn = |worker: &Self| worker.keyspace().lock_set().is_turn_of(stripes, priority);
+        let is_turn = |worker: &Self| worker.keyspace().lock_set().may_keep(stripes, priority);
         // A reservation can appear after the first check, so only the second is reliable. The first
         // avoids taking locks that would be released at once.
         if !is_turn(self) {
@@ -210,7 +212,7 @@ impl<N: Node> Worker<N> {
         let locks = worker.keyspace().lock_set();
         let is_locked = locks.try_lock_all(stripes)
             || locks.is_any_parked(stripes) && worker.add_keys(stripes, keys(), None).is_ok();
-        (is_locked && worker.keyspace().lock_set().is_turn_of(stripes, priority)).then_some(worker)
+        (is_locked && worker.keyspace().lock_set().may_keep(stripes, priority)).then_some(worker)
     }
 
     /// Like [`Worker::lock_keys`], for a transaction or script.
@@ -482,10 +484,14 @@ impl<N: Node> Worker<N> {
         Some(Ok(TaskGuard::park(worker, *stripes)))
     }
 
-    /// Runs `work` on the stripes of `loan`, and logs its writes. Blocked clients are not served
+    /// Runs `work` on the stripes of `parked_ref`, and logs its writes. Blocked clients are not served
     /// until the stripes are unlocked.
-    pub fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
-        loan.with(self, |worker| {
+    pub fn inside<T>(
+        &mut self,
+        parked_ref: &ParkedRef,
+        work: impl FnOnce(&mut Worker<N>) -> T,
+    ) -> T {
+        parked_ref.with(self, |worker| {
             let result = worker.as_part_of_unit(work);
             worker.publish_propagated();
             worker.publish_key_events();
@@ -497,7 +503,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn unlock_parked(&mut self, parked: ParkedStripes) {
         parked.publish_changes(self);
         if self.keyspace().has_touched() {
-            parked.loan().with(self, Worker::commit);
+            parked.parked_ref().with(self, Worker::commit);
         }
         parked.unlock(self.keyspace_mut());
     }
@@ -507,7 +513,7 @@ impl<N: Node> Worker<N> {
 /// is dropped instead, the worker unlocks them in its next event loop iteration.
 #[must_use]
 pub struct TaskGuard {
-    loan: Loan,
+    parked_ref: ParkedRef,
     /// `None` if the locks belong to the enclosing transaction or script.
     parked: Option<ParkedStripes>,
 }
@@ -594,7 +600,7 @@ pub async fn write_importing_slots<W: KeyAccess, T>(
 
 impl From<ParkedStripes> for TaskGuard {
     fn from(parked: ParkedStripes) -> TaskGuard {
-        TaskGuard { loan: parked.loan(), parked: Some(parked) }
+        TaskGuard { parked_ref: parked.parked_ref(), parked: Some(parked) }
     }
 }
 
@@ -606,16 +612,16 @@ impl TaskGuard {
 
     /// Borrows `stripes` from the enclosing transaction or script. Releasing the guard does
     /// nothing.
-    pub fn of_transaction(enclosing: &Loan, stripes: NumberSet) -> TaskGuard {
-        TaskGuard { loan: enclosing.filter(|stripe| stripes.contains(stripe)), parked: None }
+    pub fn of_transaction(enclosing: &ParkedRef, stripes: NumberSet) -> TaskGuard {
+        TaskGuard { parked_ref: enclosing.filter(|stripe| stripes.contains(stripe)), parked: None }
     }
 
     pub fn stripes(&self) -> NumberSet {
-        self.loan.stripes()
+        self.parked_ref.stripes()
     }
 
-    pub fn loan(&self) -> Loan {
-        self.loan.clone()
+    pub fn parked_ref(&self) -> ParkedRef {
+        self.parked_ref.clone()
     }
 
     /// Whether the locks are the guard's own, and not those of an enclosing transaction.
@@ -630,7 +636,7 @@ impl TaskGuard {
 
     /// Runs `work` on the task's worker with access to the locked stripes.
     pub fn with<W: KeyAccess, T>(&self, worker: &Handle<W>, work: impl FnOnce(&mut W) -> T) -> T {
-        worker.borrow_mut().inside(&self.loan, work)
+        worker.borrow_mut().inside(&self.parked_ref, work)
     }
 
     /// Runs `work` with access to the locked stripes, then unlocks them.
@@ -651,8 +657,8 @@ impl TaskGuard {
         to: usize,
         job: impl FnOnce(&mut W) -> T + Send + 'static,
     ) -> T {
-        let loan = self.loan();
-        on_worker(worker, to, move |worker| with_lent(worker, &loan, job)).await
+        let parked_ref = self.parked_ref();
+        on_worker(worker, to, move |worker| with_lent(worker, &parked_ref, job)).await
     }
 
     /// Runs `job` on every worker, lending each the locked stripes that it owns.
@@ -661,8 +667,8 @@ impl TaskGuard {
         worker: &Handle<W>,
         job: impl Fn(&mut W) -> T + Send + Clone + 'static,
     ) -> Vec<T> {
-        let loan = self.loan();
-        on_all_workers(worker, move |worker| with_lent(worker, &loan, &job)).await
+        let parked_ref = self.parked_ref();
+        on_all_workers(worker, move |worker| with_lent(worker, &parked_ref, &job)).await
     }
 
     /// Commits a unit, and unlocks the stripes, which must be the guard's own.
@@ -672,7 +678,7 @@ impl TaskGuard {
         effects: Effects,
         exclusive: Option<Exclusive>,
     ) {
-        self.loan.with(worker, |worker| worker.commit_unit(effects, exclusive));
+        self.parked_ref.with(worker, |worker| worker.commit_unit(effects, exclusive));
         worker.unlock_parked(self.parked.expect("the guard owns its locks"));
     }
 
@@ -684,8 +690,12 @@ impl TaskGuard {
     }
 }
 
-/// Runs `work` on the stripes of `loan` that `worker` owns.
-fn with_lent<W: KeyAccess, T>(worker: &mut W, loan: &Loan, work: impl FnOnce(&mut W) -> T) -> T {
+/// Runs `work` on the stripes of `parked_ref` that `worker` owns.
+fn with_lent<W: KeyAccess, T>(
+    worker: &mut W,
+    parked_ref: &ParkedRef,
+    work: impl FnOnce(&mut W) -> T,
+) -> T {
     let own = worker.keyspace().own;
-    worker.inside(&loan.filter(|stripe| own.has(stripe)), work)
+    worker.inside(&parked_ref.filter(|stripe| own.has(stripe)), work)
 }

@@ -121,7 +121,7 @@ impl<N: Node> UnitState<N> {
             KeyCopies::new(worker, names.args().iter(), self.client.context())
         };
         let copies = match &held {
-            Locks::Stripes(guard, _) => guard.loan().with(worker, copy),
+            Locks::Stripes(guard, _) => guard.parked_ref().with(worker, copy),
             Locks::Keys(keys) => keys.with(worker, copy),
             Locks::Copies(_) => unreachable!("it has no stripes"),
         };
@@ -264,7 +264,7 @@ impl<N: Node> Unit<N> {
                 let limit = &mut worker.keyspace_mut().settings.string_bytes_max;
                 let bytes_max = std::mem::replace(limit, self.client.string_bytes_max);
                 let result = worker.record(&mut self.client.effects(), |worker| match guard {
-                    Some(guard) => guard.loan().with(worker, |worker| work(worker, None)),
+                    Some(guard) => guard.parked_ref().with(worker, |worker| work(worker, None)),
                     None => work(worker, keys),
                 });
                 worker.keyspace_mut().settings.string_bytes_max = bytes_max;

@@ -5,11 +5,11 @@
 //!   worker but not the guard, so it cannot unlock. A guard that such code creates itself, to evict
 //!   for example, leaves its stripes to the outer one.
 //! - [`ParkedStripes`] stay locked while a task is suspended. The task uses them through a
-//!   [`Loan`], which it can also send to other workers.
+//!   [`ParkedRef`], which it can also send to other workers.
 //! - [`LockedKeys`] do the same for single keys.
 //!
 //! The change feed is published when stripes are unlocked. Parked stripes collect the changes that
-//! are made through their loans, so the observer gets those of an atomic unit together.
+//! are made through their references, so the observer gets those of an atomic unit together.
 //!
 //! A reference into a stripe borrows the key space, so the stripe cannot be unlocked under it:
 //!
@@ -94,7 +94,7 @@ impl<'a, H: LockHolder> StripeGuard<'a, H> {
     /// Leaves the stripes to the worker's next guard, which the caller must create soon.
     #[inline]
     pub fn keep(self) {
-        debug_assert!(!self.0.keyspace_mut().lock_set().is_visiting(), "a visit is never kept");
+        debug_assert!(!self.0.keyspace_mut().lock_set().holds_latch(), "a latch is never kept");
         ManuallyDrop::new(self).0.keyspace_mut().lock_set().close_guard();
     }
 
@@ -180,12 +180,12 @@ impl ParkedStripes {
         ParkedStripes(Arc::new(Parked { stripes, in_use, changes, node, abandoned }))
     }
 
-    pub fn loan(&self) -> Loan {
-        Loan { parked: Arc::downgrade(&self.0), stripes: self.0.stripes }
+    pub fn parked_ref(&self) -> ParkedRef {
+        ParkedRef { parked: Arc::downgrade(&self.0), stripes: self.0.stripes }
     }
 
     fn into_parts(self) -> (NumberSet, KeyChanges) {
-        let mut parked = Arc::into_inner(self.0).expect("no loan is in use");
+        let mut parked = Arc::into_inner(self.0).expect("no reference is in use");
         let changes = std::mem::take(&mut *lock(&parked.changes));
         (std::mem::take(&mut parked.stripes), changes)
     }
@@ -194,11 +194,11 @@ impl ParkedStripes {
     pub fn publish_changes(&self, holder: &mut impl LockHolder) {
         let changes = std::mem::take(&mut *lock(&self.0.changes));
         if !changes.is_empty() {
-            self.loan().with(holder, |holder| holder.publish_changes(changes));
+            self.parked_ref().with(holder, |holder| holder.publish_changes(changes));
         }
     }
 
-    /// Unlocks the stripes, on the worker that parked them. If a loan is in use, they count as
+    /// Unlocks the stripes, on the worker that parked them. If a reference is in use, they count as
     /// abandoned once that ends.
     pub fn unlock(self, keyspace: &mut Keyspace) {
         assert!(Arc::ptr_eq(&self.0.abandoned, &keyspace.abandoned), "another worker parked them");
@@ -236,26 +236,26 @@ impl Keyspace {
 
 /// The permission for any worker to use [`ParkedStripes`], or some of them, while they are locked.
 #[derive(Clone, Debug)]
-pub struct Loan {
+pub struct ParkedRef {
     parked: Weak<Parked>,
     stripes: NumberSet,
 }
 
-impl Loan {
+impl ParkedRef {
     pub fn stripes(&self) -> NumberSet {
         self.stripes
     }
 
-    /// Returns a loan of only those stripes for which `is_kept` returns true.
-    pub fn filter(&self, is_kept: impl Fn(usize) -> bool) -> Loan {
+    /// Returns a reference to only those stripes for which `is_kept` returns true.
+    pub fn filter(&self, is_kept: impl Fn(usize) -> bool) -> ParkedRef {
         let stripes = self.stripes.iter().filter(|stripe| is_kept(*stripe)).collect();
-        Loan { parked: Weak::clone(&self.parked), stripes }
+        ParkedRef { parked: Weak::clone(&self.parked), stripes }
     }
 
     /// Calls `look` with the changes that have been made in the parked stripes, and are not
     /// published yet.
     pub fn with_changes<T>(&self, look: impl FnOnce(&KeyChanges) -> T) -> T {
-        let parked = self.parked.upgrade().expect("the stripes of a loan are still locked");
+        let parked = self.parked.upgrade().expect("the referenced stripes are still locked");
         look(&lock(&parked.changes))
     }
 
@@ -264,9 +264,9 @@ impl Loan {
     /// # Panics
     /// If the stripes have been unlocked, or another worker is using one of them.
     pub fn with<H: LockHolder, T>(&self, holder: &mut H, work: impl FnOnce(&mut H) -> T) -> T {
-        let parked = self.parked.upgrade().expect("the stripes of a loan are still locked");
+        let parked = self.parked.upgrade().expect("the referenced stripes are still locked");
         let locks = holder.keyspace_mut().lock_set();
-        assert!(Arc::ptr_eq(&parked.node, locks.reservations()), "the loan is of another node");
+        assert!(Arc::ptr_eq(&parked.node, locks.reservations()), "the stripes are another node's");
         let added = self.stripes.without(&locks.held());
         {
             let mut in_use = lock(&parked.in_use);
@@ -275,12 +275,12 @@ impl Loan {
         }
         let before = locks.enter(&added);
         let earlier_changes = holder.keyspace_mut().observed().take_changes();
-        let in_use = LoanInUse { holder, parked, added, before, earlier_changes };
+        let in_use = ParkedAccess { holder, parked, added, before, earlier_changes };
         work(in_use.holder)
     }
 }
 
-struct LoanInUse<'a, H: LockHolder> {
+struct ParkedAccess<'a, H: LockHolder> {
     holder: &'a mut H,
     parked: Arc<Parked>,
     added: NumberSet,
@@ -288,7 +288,7 @@ struct LoanInUse<'a, H: LockHolder> {
     earlier_changes: Option<KeyChanges>,
 }
 
-impl<H: LockHolder> Drop for LoanInUse<'_, H> {
+impl<H: LockHolder> Drop for ParkedAccess<'_, H> {
     fn drop(&mut self) {
         self.parked.collect_changes(self.holder);
         if let Some(changes) = self.earlier_changes.take() {
@@ -350,11 +350,11 @@ mod tests {
     }
 
     #[test]
-    fn parked_stripes_are_reachable_only_through_their_loan() {
+    fn parked_stripes_are_reachable_only_through_their_reference() {
         let [mut worker, mut other] = workers();
         let parked = park(&mut worker, NumberSet::all(2));
         assert!(!is_free(&mut worker, 0) && !is_free(&mut other, 1));
-        parked.loan().filter(|stripe| stripe == 1).with(&mut other, |other| {
+        parked.parked_ref().filter(|stripe| stripe == 1).with(&mut other, |other| {
             drop(StripeGuard::new(other));
             assert_eq!(other.lock_set().held(), NumberSet::of(1));
         });
@@ -376,7 +376,7 @@ mod tests {
     fn stripes_are_not_unlocked_under_a_borrower() {
         let [mut worker, mut other] = workers();
         let parked = park(&mut worker, NumberSet::of(1));
-        parked.loan().with(&mut other, |_| {
+        parked.parked_ref().with(&mut other, |_| {
             parked.unlock(&mut worker);
             assert!(!is_free(&mut worker, 1));
         });
@@ -385,19 +385,19 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "two workers use the same parked stripe")]
-    fn a_stripe_is_lent_to_one_worker_at_a_time() {
+    fn a_parked_stripe_is_used_by_one_worker_at_a_time() {
         let [mut worker, mut other] = workers();
         let parked = park(&mut worker, NumberSet::of(1));
-        parked.loan().with(&mut worker, |_| parked.loan().with(&mut other, |_| ()));
+        parked.parked_ref().with(&mut worker, |_| parked.parked_ref().with(&mut other, |_| ()));
     }
 
     #[test]
     #[should_panic(expected = "still locked")]
-    fn a_loan_ends_with_its_lock() {
+    fn a_reference_ends_with_its_lock() {
         let [mut worker, _] = workers();
         let parked = park(&mut worker, NumberSet::of(1));
-        let loan = parked.loan();
+        let parked_ref = parked.parked_ref();
         parked.unlock(&mut worker);
-        loan.with(&mut worker, |_| ());
+        parked_ref.with(&mut worker, |_| ());
     }
 }

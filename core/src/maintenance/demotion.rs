@@ -2,7 +2,7 @@
 //!
 //! Sampling, as for eviction, would mostly find keys that are cold already, and could never tell
 //! that none is left. So a worker sweeps over all keys, and collects movable values as candidates. A
-//! **lap** is one pass over all databases.
+//! **pass** is one pass over all databases.
 //!
 //! The coldest quarter of each batch of candidates is demoted. The access clock at which that
 //! quarter ends is the node's **threshold**: a cold value returns when a read finds it warmer.
@@ -52,9 +52,9 @@ pub struct Demoter {
     candidates: Vec<Candidate>,
     /// The bytes of `candidates` that have yet to be demoted, or 0 while they are being collected.
     quota_bytes: usize,
-    lap: Lap,
-    /// Whether `candidates` are the last of `lap`, which has yet to be reported.
-    is_lap_ending: bool,
+    pass: DemotionPass,
+    /// Whether `candidates` are the last of `pass`, which has yet to be reported.
+    is_pass_ending: bool,
     scratch: Vec<u8>,
 }
 
@@ -66,9 +66,9 @@ struct Candidate {
     key: Fingerprint,
 }
 
-/// The totals of a lap.
+/// The totals of a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lap {
+pub struct DemotionPass {
     pub visited_keys: usize,
     pub movable_bytes: usize,
     pub unmovable: Unmovable,
@@ -114,7 +114,7 @@ pub struct Demoted {
     pub bytes: usize,
     /// The new threshold, if the step has ranked a batch.
     pub threshold: Option<u32>,
-    pub ended_lap: Option<Lap>,
+    pub ended_pass: Option<DemotionPass>,
 }
 
 impl Demoter {
@@ -129,8 +129,8 @@ impl Demoter {
         let mut demoted = Demoted::default();
         if self.quota_bytes == 0 {
             self.collect(databases, demotion);
-            self.is_lap_ending = self.sweep.is_between_laps();
-            if self.candidates.len() >= CANDIDATES || self.is_lap_ending || demotion.is_eager {
+            self.is_pass_ending = self.sweep.is_between_passes();
+            if self.candidates.len() >= CANDIDATES || self.is_pass_ending || demotion.is_eager {
                 demoted.threshold = self.rank(demotion);
             }
         }
@@ -143,9 +143,9 @@ impl Demoter {
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {
             self.scratch = Vec::new();
         }
-        self.lap.demoted_keys += demoted.keys;
-        if self.is_lap_ending && self.quota_bytes == 0 {
-            demoted.ended_lap = Some(std::mem::take(&mut self.lap));
+        self.pass.demoted_keys += demoted.keys;
+        if self.is_pass_ending && self.quota_bytes == 0 {
+            demoted.ended_pass = Some(std::mem::take(&mut self.pass));
         }
         demoted
     }
@@ -153,11 +153,11 @@ impl Demoter {
     fn collect(&mut self, databases: &[&mut Database], demotion: &Demotion) {
         let is_complete = self.sweep.step(databases, |index, entry| {
             let database = &*databases[index];
-            self.lap.visited_keys += 1;
+            self.pass.visited_keys += 1;
             let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
-                return self.lap.unmovable.add(entry, database, &demotion.sizes);
+                return self.pass.unmovable.add(entry, database, &demotion.sizes);
             };
-            self.lap.movable_bytes += bytes;
+            self.pass.movable_bytes += bytes;
             self.candidates.push(Candidate {
                 access: entry.access(),
                 bytes: bytes.max(1),
@@ -165,7 +165,7 @@ impl Demoter {
                 key: database.hasher().key(entry.key()).fingerprint(),
             });
         });
-        self.lap.is_partial |= !is_complete;
+        self.pass.is_partial |= !is_complete;
     }
 
     /// Sorts the candidates, and sets their quota. Returns the threshold, if there are any.
@@ -204,8 +204,8 @@ impl Demoter {
             Outcome::Skipped => self.quota_bytes = self.quota_bytes.saturating_sub(candidate.bytes),
             // The next candidate takes its turn, or such entries would hide the movable ones.
             Outcome::TooLarge { entry_bytes } => {
-                self.lap.movable_bytes = self.lap.movable_bytes.saturating_sub(candidate.bytes);
-                self.lap.unmovable.large_bytes += entry_bytes;
+                self.pass.movable_bytes = self.pass.movable_bytes.saturating_sub(candidate.bytes);
+                self.pass.unmovable.large_bytes += entry_bytes;
             }
         }
         if self.quota_bytes == 0 || self.candidates.is_empty() {
@@ -326,7 +326,7 @@ mod tests {
             self.database.get(&self.database.hasher().key(name.as_bytes())).unwrap().is_cold()
         }
 
-        fn run_lap(&mut self) -> Lap {
+        fn run_pass(&mut self) -> DemotionPass {
             let demotion = Demotion {
                 tier: &self.tier,
                 sizes: 64..=1000,
@@ -337,8 +337,8 @@ mod tests {
             loop {
                 let demoted = self.demoter.step(&mut [&mut self.database], &demotion, usize::MAX);
                 self.threshold = demoted.threshold.unwrap_or(self.threshold);
-                if let Some(lap) = demoted.ended_lap {
-                    return lap;
+                if let Some(pass) = demoted.ended_pass {
+                    return pass;
                 }
             }
         }
@@ -350,7 +350,7 @@ mod tests {
         for number in 0..4000 {
             fixture.set(&number.to_string(), 100, if number % 10 == 0 { 0 } else { 640 });
         }
-        let demoted: usize = (0..4).map(|_| fixture.run_lap().demoted_keys).sum();
+        let demoted: usize = (0..4).map(|_| fixture.run_pass().demoted_keys).sum();
         assert!(demoted > 2000, "{demoted} values");
         assert!((0..4000).step_by(10).all(|number| !fixture.is_cold(&number.to_string())));
         let is_kept = |idle_seconds: i64| {
@@ -360,13 +360,13 @@ mod tests {
         assert_eq!([0, 639, 640].map(is_kept), [true, true, false]);
     }
 
-    /// Regression: neighbours were compared only with each other, so a quarter of them went per lap.
+    /// Regression: neighbours were compared only with each other, so a quarter of them went per pass.
     #[test]
     fn hot_values_with_one_hash_tag_stay() {
         let mut fixture = Fixture::new();
         (0..5000).for_each(|number| fixture.set(&format!("{{hot}}{number}"), 100, 0));
         (0..10_000).for_each(|number| fixture.set(&number.to_string(), 100, 640));
-        let demoted: usize = (0..2).map(|_| fixture.run_lap().demoted_keys).sum();
+        let demoted: usize = (0..2).map(|_| fixture.run_pass().demoted_keys).sum();
         assert!(demoted > 6000, "{demoted} values");
         let is_cold = |number: &usize| fixture.is_cold(&format!("{{hot}}{number}"));
         assert!((0..5000).filter(is_cold).count() < 50);
@@ -377,24 +377,24 @@ mod tests {
         let mut fixture = Fixture::new();
         (0..200).for_each(|number| fixture.set(&format!("small{number}"), 64, 0));
         (0..20).for_each(|number| fixture.set(&format!("large{number}"), 1000, 640));
-        assert_eq!(fixture.run_lap().demoted_keys, 9);
+        assert_eq!(fixture.run_pass().demoted_keys, 9);
         assert!((0..200).all(|number| !fixture.is_cold(&format!("small{number}"))));
     }
 
     #[test]
-    fn one_lap_finds_a_single_movable_value() {
+    fn one_pass_finds_a_single_movable_value() {
         let mut fixture = Fixture::new();
         (0..10_000).for_each(|number| fixture.set(&number.to_string(), 63, 9));
         fixture.set("too large", 1001, 9);
         fixture.set("movable", 1000, 0);
-        let lap = fixture.run_lap();
-        assert_eq!((lap.visited_keys, lap.movable_bytes, lap.demoted_keys), (10_002, 1000, 1));
+        let pass = fixture.run_pass();
+        assert_eq!((pass.visited_keys, pass.movable_bytes, pass.demoted_keys), (10_002, 1000, 1));
         assert!(fixture.is_cold("movable"));
-        let lap = fixture.run_lap();
-        assert_eq!((lap.movable_bytes, lap.demoted_keys), (0, 0));
-        let Unmovable { key_bytes, small_bytes, large_bytes, .. } = lap.unmovable;
+        let pass = fixture.run_pass();
+        assert_eq!((pass.movable_bytes, pass.demoted_keys), (0, 0));
+        let Unmovable { key_bytes, small_bytes, large_bytes, .. } = pass.unmovable;
         assert!(0 < key_bytes && key_bytes < large_bytes && large_bytes < small_bytes);
-        let percent = lap.unmovable.total_bytes() * 100 / fixture.database.memory_bytes();
+        let percent = pass.unmovable.total_bytes() * 100 / fixture.database.memory_bytes();
         assert!((90..110).contains(&percent), "{percent} %");
     }
 
@@ -404,12 +404,12 @@ mod tests {
         let padding = "k".repeat(20_000);
         (0..100).for_each(|number| fixture.set(&format!("{number}{padding}"), 100, 640));
         fixture.set("movable", 1000, 0);
-        let lap = fixture.run_lap();
-        assert_eq!((lap.movable_bytes, lap.demoted_keys), (1000, 1));
-        assert!(lap.unmovable.large_bytes > 100 * padding.len(), "{lap:?}");
+        let pass = fixture.run_pass();
+        assert_eq!((pass.movable_bytes, pass.demoted_keys), (1000, 1));
+        assert!(pass.unmovable.large_bytes > 100 * padding.len(), "{pass:?}");
     }
 
-    /// Regression: each lap hashed and encoded all such entries.
+    /// Regression: each pass hashed and encoded all such entries.
     #[test]
     fn a_key_that_is_too_long_for_a_record_is_no_candidate() {
         for (key_bytes, is_candidate) in [(KEY_BYTES_MAX, true), (KEY_BYTES_MAX + 1, false)] {
@@ -419,7 +419,7 @@ mod tests {
             let database = &fixture.database;
             let entry = database.get(&database.hasher().key(name.as_bytes())).unwrap();
             assert_eq!(database.movable_bytes(entry, &(64..=1000)).is_some(), is_candidate);
-            fixture.run_lap();
+            fixture.run_pass();
             assert_eq!(fixture.is_cold(&name), is_candidate);
         }
     }
@@ -429,7 +429,7 @@ mod tests {
     fn a_value_from_the_second_of_the_threshold_returns_at_its_second_read() {
         let mut fixture = Fixture::new();
         fixture.set("value", 100, 0);
-        fixture.run_lap();
+        fixture.run_pass();
         let is_hot = |now, was_read| {
             let earlier = EarlierUse { access: lru_clock(now), was_read };
             earlier.is_hot(fixture.threshold, &fixture.settings, now)

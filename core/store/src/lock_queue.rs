@@ -305,7 +305,7 @@ impl<R> Round<R> {
     /// Whether an attempt is certain to fail. Skipping it saves parsing the connection's command again.
     pub fn would_fail(&self, place: &Place, locks: &LockSet) -> bool {
         // The first request spins for a lock, which may be about to be released.
-        let has_obstacle = !locks.is_turn_of(&place.stripes, self.priority_of(place))
+        let has_obstacle = !locks.may_keep(&place.stripes, self.priority_of(place))
             || self.last_refused.is_some()
                 && (place.awaits_exclusive(locks) || locks.find_locked(&place.stripes).is_some());
         has_obstacle && !locks.is_any_parked(&place.stripes)

@@ -261,7 +261,7 @@ impl LockSet {
     /// is reserved for an earlier request. A latched stripe is parked anyway, so using it delays no
     /// such request. Only the reservations for blocked clients apply there.
     #[inline]
-    pub fn is_turn_of(&self, stripes: &NumberSet, priority: Priority) -> bool {
+    pub fn may_keep(&self, stripes: &NumberSet, priority: Priority) -> bool {
         let may_use = |stripe| match self.latched.contains(stripe) {
             true => !self.reservations.is_for_blocked_clients(stripe),
             false => self.reservations.allow(stripe, priority),
@@ -345,7 +345,7 @@ impl LockSet {
     /// them.
     #[inline]
     pub fn unlock(&self) {
-        if self.is_visiting() {
+        if self.holds_latch() {
             self.release_latch();
         }
         if let Some(locks) = &self.locks {
@@ -357,7 +357,7 @@ impl LockSet {
     /// locked while the task is suspended, and even this worker cannot use them outside that task.
     pub fn park(&self, stripes: &NumberSet) {
         assert!(self.has_all(stripes) && self.has_one_guard(), "only a holder parks stripes");
-        assert!(!self.is_visiting(), "a latched stripe is parked already");
+        assert!(!self.holds_latch(), "a latched stripe is parked already");
         if let Some(locks) = &self.locks {
             stripes.iter().for_each(|stripe| locks.stripes[stripe].park());
         }
@@ -368,7 +368,7 @@ impl LockSet {
     /// [`LockSet::leave`] restores the returned state. Used while the task runs, or when the task
     /// gives this worker access to the stripes.
     pub fn enter(&self, stripes: &NumberSet) -> SavedLockSet {
-        assert!(!self.is_visiting(), "a latch is held while parked stripes are entered");
+        assert!(!self.holds_latch(), "a latch is held while parked stripes are entered");
         let has = self.has.get();
         self.set_held(has.union(*stripes));
         self.open_guard();
@@ -379,7 +379,7 @@ impl LockSet {
     /// stay locked.
     pub fn leave(&self, before: &SavedLockSet) {
         let latched = self.latched.get();
-        if self.is_visiting() {
+        if self.holds_latch() {
             self.release_latch();
         }
         // Unlock the stripes that were locked since `enter`.

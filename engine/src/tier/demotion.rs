@@ -15,7 +15,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
+use ringfort_core::maintenance::demotion::{Demoter, Demotion, DemotionPass};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
 use ringfort_server::tasks::next_iteration;
@@ -41,7 +41,7 @@ const SLICE_US: u64 = 100;
 /// The most that is demoted between two checks of the clock and of the tier's room.
 const STEP_BYTES_MAX: u64 = 128 << 10;
 
-/// After a lap that found nothing, the next one starts at the latest after this many times its
+/// After a pass that found nothing, the next one starts at the latest after this many times its
 /// duration, but not before [`REST_US_MIN`] for that reason.
 const REST_FACTOR: u64 = 100;
 const REST_US_MIN: u64 = 100_000;
@@ -57,17 +57,17 @@ pub(super) struct DemotionState {
     is_staging: bool,
     /// The worker's memory at the last sum, or its lowest since then.
     summed_bytes: isize,
-    /// The time that the current lap has taken.
-    lap_us: u64,
+    /// The time that the current pass has taken.
+    pass_us: u64,
     eager: EagerPace,
     /// Set while nothing is left to demote.
     rest: Option<Rest>,
 }
 
-/// The pause after a lap that found nothing. It ends when either is used up.
+/// The pause after a pass that found nothing. It ends when either is used up.
 struct Rest {
     until_us: u64,
-    /// The bytes that the worker may add before they are worth a lap.
+    /// The bytes that the worker may add before they are worth a pass.
     bytes_left: u64,
     /// Whether the keys fill the memory.
     is_filled: bool,
@@ -99,7 +99,7 @@ impl WorkerTier {
         self.shared.tier().room() == Room::Full
     }
 
-    /// Whether the last lap has found nothing to demote.
+    /// Whether the last pass has found nothing to demote.
     pub(super) fn is_resting(&self) -> bool {
         self.demotion.rest.is_some() && !self.is_staged_elsewhere()
     }
@@ -113,10 +113,10 @@ impl WorkerTier {
         (!is_filled || self.is_staged_elsewhere()) && !self.is_full()
     }
 
-    /// Returns `None` if the lap ends like that of any tier, because the memory is short.
-    fn end_eager_lap(&mut self, lap: Lap, lap_us: u64) -> Option<Next> {
-        self.demotion.eager.note_lap(lap, lap_us);
-        if lap.demoted_keys > 0 {
+    /// Returns `None` if the pass ends like that of any tier, because the memory is short.
+    fn end_eager_pass(&mut self, pass: DemotionPass, pass_us: u64) -> Option<Next> {
+        self.demotion.eager.note_pass(pass, pass_us);
+        if pass.demoted_keys > 0 {
             self.shared.tier().seal();
             return Some(Next::Continue);
         }
@@ -143,7 +143,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Notes that eviction has made room for `bytes` of new data, which may be movable. That can end
-    /// eviction until the next lap, so the node must be within its limit.
+    /// eviction until the next pass, so the node must be within its limit.
     pub(crate) fn note_room_made(&mut self, bytes: isize) {
         if let Some(tier) = self.tier_mut() {
             tier.demotion.note_added(bytes.max(0) as u64);
@@ -206,7 +206,7 @@ impl<N: Node> Worker<N> {
         let state = &mut tier.demotion;
         state.note_added((own_bytes - state.summed_bytes).max(0) as u64);
         state.summed_bytes = own_bytes;
-        let wants_all = is_eager && state.eager.is_lap_due();
+        let wants_all = is_eager && state.eager.is_pass_due();
         let excess_bytes = if wants_all { u64::MAX } else { sum.excess_bytes() };
         tier.publish_staging(has_staged);
         let can_demote = excess_bytes > 0 && tier.can_demote();
@@ -226,10 +226,10 @@ impl<N: Node> Worker<N> {
                 break Next::Wait;
             }
             let step_began_us = monotonic_us();
-            let (freed_bytes, ended_lap) = self.demote_some(wanted_bytes.min(STEP_BYTES_MAX));
+            let (freed_bytes, ended_pass) = self.demote_some(wanted_bytes.min(STEP_BYTES_MAX));
             let now_us = monotonic_us();
-            self.own_tier().demotion.lap_us += now_us - step_began_us;
-            if let Some(next) = ended_lap.and_then(|lap| self.end_lap(lap)) {
+            self.own_tier().demotion.pass_us += now_us - step_began_us;
+            if let Some(next) = ended_pass.and_then(|pass| self.end_pass(pass)) {
                 break next;
             }
             wanted_bytes = wanted_bytes.saturating_sub(freed_bytes);
@@ -242,8 +242,8 @@ impl<N: Node> Worker<N> {
         next
     }
 
-    /// Returns the bytes that it has freed, and the lap that has ended.
-    fn demote_some(&mut self, bytes_max: u64) -> (u64, Option<Lap>) {
+    /// Returns the bytes that it has freed, and the pass that has ended.
+    fn demote_some(&mut self, bytes_max: u64) -> (u64, Option<DemotionPass>) {
         let shared = Arc::clone(&self.own_tier().shared);
         let settings = self.settings().tier.clone();
         let now = self.now().wall_ms;
@@ -268,36 +268,36 @@ impl<N: Node> Worker<N> {
         let tier = self.own_tier();
         tier.demotion.demoter = demoter;
         tier.reads.count(|counters| counters.demotions += demoted.keys as u64);
-        (demoted.bytes as u64, demoted.ended_lap)
+        (demoted.bytes as u64, demoted.ended_pass)
     }
 
-    /// Returns the node's data that cannot move to the tier, after a lap that has found no other.
-    fn fixed_bytes(&mut self, lap: Lap) -> u64 {
-        if !lap.is_partial && self.node_mut().staged_databases().next().is_some() {
-            // The lap lacks what the other workers stage.
+    /// Returns the node's data that cannot move to the tier, after a pass that has found no other.
+    fn fixed_bytes(&mut self, pass: DemotionPass) -> u64 {
+        if !pass.is_partial && self.node_mut().staged_databases().next().is_some() {
+            // The pass lacks what the other workers stage.
             let ledger = self.ledger();
             return ledger.keys + ledger.indexes;
         }
-        lap.unmovable.total_bytes() as u64 + N::index_bytes(self).max(0) as u64
+        pass.unmovable.total_bytes() as u64 + N::index_bytes(self).max(0) as u64
     }
 
-    /// Returns the task's next step, unless it begins the next lap at once.
-    fn end_lap(&mut self, lap: Lap) -> Option<Next> {
-        self.own_tier().shared.set_unmovable(lap.unmovable);
-        let lap_us = std::mem::take(&mut self.own_tier().demotion.lap_us);
+    /// Returns the task's next step, unless it begins the next pass at once.
+    fn end_pass(&mut self, pass: DemotionPass) -> Option<Next> {
+        self.own_tier().shared.set_unmovable(pass.unmovable);
+        let pass_us = std::mem::take(&mut self.own_tier().demotion.pass_us);
         if self.settings().tier.is_eager
-            && let Some(next) = self.own_tier().end_eager_lap(lap, lap_us)
+            && let Some(next) = self.own_tier().end_eager_pass(pass, pass_us)
         {
             return Some(next);
         }
         let margin_bytes = self.margin_bytes();
-        if lap.demoted_keys > 0 && lap.movable_bytes as u64 >= margin_bytes / 2 {
+        if pass.demoted_keys > 0 && pass.movable_bytes as u64 >= margin_bytes / 2 {
             return None;
         }
         let rest = Rest {
-            until_us: monotonic_us() + (REST_FACTOR * lap_us).max(REST_US_MIN),
+            until_us: monotonic_us() + (REST_FACTOR * pass_us).max(REST_US_MIN),
             bytes_left: (margin_bytes / self.workers() as u64).max(1),
-            is_filled: fills_memory(self.fixed_bytes(lap), self.settings().maxmemory),
+            is_filled: fills_memory(self.fixed_bytes(pass), self.settings().maxmemory),
         };
         self.own_tier().demotion.rest = Some(rest);
         self.evict_if_over_memory();

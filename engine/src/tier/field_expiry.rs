@@ -3,7 +3,7 @@
 //! A worker loads one batch at a time, and only when active expiry has finished with the hashes in
 //! memory. They would otherwise be demoted again before their turn.
 
-use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_core::maintenance::active_expiry;
 use ringfort_resp::slot::slot_of;
 use ringfort_server::Scheduler;
@@ -41,13 +41,13 @@ struct ExpiringHash {
 
 impl<N: Node> Worker<N> {
     /// Starts to load a batch of hashes with fields that expired before `now`, from the free stripes
-    /// and those of `loan`.
-    pub(crate) fn load_expiring_hashes(&mut self, loan: Option<&Loan>, now: i64) {
+    /// and those of `parked_ref`.
+    pub(crate) fn load_expiring_hashes(&mut self, parked_ref: Option<&ParkedRef>, now: i64) {
         let Some(tier) = self.tier() else { return };
         if tier.field_expiry.is_loading || tier.backpressure.delays_expiry(tier.shared.tier()) {
             return;
         }
-        let batch = background::step(self, loan, |worker| worker.read_expiring_hashes(now));
+        let batch = background::step(self, parked_ref, |worker| worker.read_expiring_hashes(now));
         let expiry = &mut self.own_tier().field_expiry;
         if batch.is_empty() {
             expiry.unreadable_hashes = 0;

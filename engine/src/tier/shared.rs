@@ -74,7 +74,7 @@ pub struct SharedTier {
     read_budget: ReadBudget,
     /// See [`ringfort_core::maintenance::demotion`].
     threshold: AtomicU32,
-    /// As of the last lap of any worker.
+    /// As of the last pass of any worker.
     unmovable: Mutex<Unmovable>,
     /// The bytes that a cache should evict for its demotions.
     pub(super) owed_eviction_bytes: AtomicU64,

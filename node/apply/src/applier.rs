@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::{Command, Handler, OwnedCommand, SessionCommand, lookup};
-use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_engine::cold::{ReadSet, wait_for_room};
 use ringfort_engine::locks::{lock, lock_all};
 use ringfort_engine::{Context as CommandContext, Prepared};
@@ -134,9 +134,10 @@ impl Applier {
                 return Ok(());
             }
             let locked = lock_all(cx).await;
-            let loan = locked.loan();
-            let task =
-                loan.with(&mut *cx.borrow_mut(), |cx| self.run_locked(cx, &loan, input, replconf));
+            let parked_ref = locked.parked_ref();
+            let task = parked_ref.with(&mut *cx.borrow_mut(), |cx| {
+                self.run_locked(cx, &parked_ref, input, replconf)
+            });
             locked.release(cx);
             let Some(task) = task? else { return Ok(()) };
             self.parser.restart();
@@ -187,7 +188,7 @@ impl Applier {
     fn run_locked<C: Context>(
         &mut self,
         cx: &mut C,
-        loan: &Loan,
+        parked_ref: &ParkedRef,
         input: &[u8],
         replconf: Replconf<C>,
     ) -> Result<Option<Task>, FatalError> {
@@ -200,7 +201,8 @@ impl Applier {
             for (at, prepared) in prepared.iter().enumerate() {
                 self.parsed = start + batch.end(at);
                 let is_exec = self.transaction.is_some();
-                let task = self.take_command(cx, loan, batch.args(at, rest), prepared, replconf)?;
+                let task =
+                    self.take_command(cx, parked_ref, batch.args(at, rest), prepared, replconf)?;
                 if task.is_some() {
                     return Ok(task);
                 }
@@ -217,7 +219,7 @@ impl Applier {
     fn take_command<C: Context>(
         &mut self,
         cx: &mut C,
-        loan: &Loan,
+        parked_ref: &ParkedRef,
         args: Args,
         prepared: &Prepared,
         replconf: Replconf<C>,
@@ -233,7 +235,13 @@ impl Applier {
             let original = cx.original_name(&args).ok_or_else(|| unknown_command(&args))?;
             let args = original.args();
             let spec = Some(lookup::resolve_quietly(&args).ok_or_else(|| unknown_command(&args))?);
-            return self.take_command(cx, loan, args, &Prepared { spec, ..*prepared }, replconf);
+            return self.take_command(
+                cx,
+                parked_ref,
+                args,
+                &Prepared { spec, ..*prepared },
+                replconf,
+            );
         };
         let command = Command { spec, args };
         match (spec.handler, &mut self.transaction) {
@@ -244,7 +252,7 @@ impl Applier {
                 self.run_command(cx, command, prepared)
             }
             (Handler::Session(Multi), None) => self.transaction = Some(Vec::new()),
-            (Handler::Session(Exec), Some(_)) => return Ok(self.run_transaction(cx, loan)),
+            (Handler::Session(Exec), Some(_)) => return Ok(self.run_transaction(cx, parked_ref)),
             (Handler::Session(Discard), Some(_)) => self.transaction = None,
             (Handler::Session(Multi), _) => note_primary_error(cx, spec, &Error::NESTED_MULTI),
             (Handler::Session(Exec), _) => note_primary_error(cx, spec, &Error::EXEC_WITHOUT_MULTI),
@@ -286,7 +294,7 @@ impl Applier {
         true
     }
 
-    fn run_transaction(&mut self, cx: &mut impl Context, loan: &Loan) -> Option<Task> {
+    fn run_transaction(&mut self, cx: &mut impl Context, parked_ref: &ParkedRef) -> Option<Task> {
         let queue = self.transaction.take()?;
         let needs_task = |command: &OwnedCommand| match command.spec.handler {
             Handler::Node(_) | Handler::Script(_) => true,
@@ -299,7 +307,7 @@ impl Applier {
             return Some(Task::Transaction(queue));
         }
         let unprepared = Prepared::default();
-        cx.inside(loan, |cx| {
+        cx.inside(parked_ref, |cx| {
             queue.iter().for_each(|it| self.run_command(cx, it.get(), &unprepared))
         });
         None

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_commands::table::Command;
 use ringfort_config::PropagationError;
-use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_engine::Context as CommandContext;
 use ringfort_engine::locks::TaskGuard;
 use ringfort_replication::apply::{Plan, Planner};
@@ -52,21 +52,21 @@ fn helpers<C: Context>(cx: &C) -> impl Iterator<Item = usize> + use<C> {
 /// Applies `plan`, whose stripes are `locked`. An error becomes this worker's
 /// [pending one](crate::errors::take_fatal).
 pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard) {
-    let (loan, commands, plan) = (locked.loan(), plan.commands, Arc::new(plan));
+    let (parked_ref, commands, plan) = (locked.parked_ref(), plan.commands, Arc::new(plan));
     let (planner, now) = (cx.borrow().id(), cx.borrow().now().wall_ms);
     cx.borrow().stream().shared.parallel_commands.fetch_add(commands, Relaxed);
     let own = async {
         // The others have their messages by now. Wake them before the end of this iteration.
         let cx = &mut *cx.borrow_mut();
         helpers(cx).for_each(|id| cx.waker_of(id).wake());
-        apply_share(cx, &plan, plan.has_own_share.then(|| plan.shares.len() - 1)?, &loan, now)
+        apply_share(cx, &plan, plan.has_own_share.then(|| plan.shares.len() - 1)?, &parked_ref, now)
     };
-    let (their_plan, their_loan) = (Arc::clone(&plan), loan.clone());
+    let (their_plan, their_ref) = (Arc::clone(&plan), parked_ref.clone());
     let helpers = helpers(&*cx.borrow());
     let theirs = on_workers(cx, helpers, move |cx: &mut C| {
         // The shares are numbered like the workers, without the one that has planned.
         let share = cx.id() - usize::from(cx.id() > planner);
-        apply_share(cx, &their_plan, share, &their_loan, now)
+        apply_share(cx, &their_plan, share, &their_ref, now)
     });
     let (theirs, own) = futures_util::future::join(theirs, own).await;
     if let Some(failure) = theirs.into_iter().flatten().next().or(own) {
@@ -80,12 +80,12 @@ fn apply_share(
     cx: &mut impl Context,
     plan: &Plan,
     share: usize,
-    loan: &Loan,
+    parked_ref: &ParkedRef,
     now: i64,
 ) -> Option<FatalError> {
     let (mut batch, mut prepared, mut reply) = (Batch::default(), Vec::new(), Vec::new());
     adopt_dialect(cx);
-    cx.inside(&loan.filter(|stripe| plan.share_of(stripe) == share), |cx| {
+    cx.inside(&parked_ref.filter(|stripe| plan.share_of(stripe) == share), |cx| {
         for run in &plan.shares[share] {
             let (context, mut rest) =
                 (CommandContext::of_node(run.database, now), &run.commands[..]);

@@ -61,7 +61,7 @@ use ringfort_cluster::id::NodeId;
 use ringfort_config::Config;
 use ringfort_core::propagation::dialect::Release as RedisRelease;
 use ringfort_engine::{KeyAccess, Prepared};
-use ringfort_replication::append_only::marks::Mark;
+use ringfort_replication::append_only::checkpoints::Checkpoint;
 use ringfort_replication::barrier::OutputBarrier;
 use ringfort_replication::failover::Failover;
 use ringfort_replication::handshake::PrimaryFacts;
@@ -362,9 +362,9 @@ impl LinksShared {
     ) -> Result<LinksShared, String> {
         let synchronous = Arc::new(Synchronous::open(&config.current(), workers, seed)?);
         let (member, own_history) = (Arc::clone(&synchronous), Arc::clone(&history));
-        persistence.aof().set_mark_source(Arc::new(move || {
+        persistence.aof().set_checkpoint_source(Arc::new(move || {
             let (offset, summary) = member.is_member().then(|| member.log_end(&own_history))?;
-            Some(Mark { offset, summary: summary? })
+            Some(Checkpoint { offset, summary: summary? })
         }));
         Ok(LinksShared {
             synchronous,

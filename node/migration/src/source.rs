@@ -143,11 +143,11 @@ impl Destination {
                     self.send_keys(cx, slots.clone()).await?;
                 }
                 Step::CatchUp => self.catch_up(cx).await?,
-                Step::RequestTurn => {
+                Step::RequestPause => {
                     let request =
                         move |control: &mut Control<C::Data>| control.may_hold_writes(name);
                     let control = cx.borrow().control();
-                    handover.handle_turn(call_on(cx, control, request).await);
+                    handover.handle_pause_permission(call_on(cx, control, request).await);
                 }
                 Step::Wait(stage) => {
                     self.wait(cx, signals).await?;
@@ -432,10 +432,10 @@ fn next_export_part(
     if was_behind && !is_behind {
         cx.post_all(|cx| cx.retry_throttled());
     }
-    background::queue_for_missed_stripes(cx, BackgroundWork::Export, move |cx, loan| {
+    background::queue_for_missed_stripes(cx, BackgroundWork::Export, move |cx, parked_ref| {
         let Some(outgoing) = cx.migrations_mut().outgoing(name) else { return };
         let export = Arc::clone(&outgoing.export);
-        background::step(cx, Some(loan), |cx| {
+        background::step(cx, Some(parked_ref), |cx| {
             export.exporter(cx.id()).sweep(cx.keyspace(), ENTRIES_PER_ITERATION);
         });
     });

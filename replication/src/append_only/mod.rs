@@ -1,13 +1,13 @@
 //! The append-only file (AOF) format, without IO: the list of files ([`manifest`]), filtering the
 //! replication log for them ([`filter`]), parsing them ([`scan`]), and converting a snapshot to
 //! commands ([`rdb_to_commands`]). [`damage`] diagnoses a file that cannot be parsed to its end.
-//! A synchronous member adds [`marks`] with its position.
+//! A synchronous member adds [`checkpoints`] with its position.
 //! [`writer`] and [`rewrites`] are the state machines that write it.
 
+pub mod checkpoints;
 pub mod damage;
 pub mod filter;
 pub mod manifest;
-pub mod marks;
 pub mod rdb_to_commands;
 pub mod rewrites;
 pub mod scan;

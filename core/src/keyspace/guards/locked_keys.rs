@@ -32,7 +32,7 @@ impl ParkedStripes {
     /// Unlocks everything but `keys`, among which all changes must be.
     ///
     /// # Panics
-    /// If a loan is in use.
+    /// If a [`ParkedRef`](super::ParkedRef) is in use.
     pub fn narrow(self, holder: &mut impl LockHolder, keys: KeySet) -> LockedKeys {
         let (stripes, changes) = self.into_parts();
         let keys = keys.or_one_of(stripes);
@@ -52,12 +52,12 @@ impl LockedKeys {
         self.id
     }
 
-    /// Runs `work` with access to the keys. Guests wait meanwhile, so it must be short. Other
+    /// Runs `work` with access to the keys. Units on other keys wait meanwhile, so it must be short. Other
     /// stripes that it locks are unlocked afterwards.
     pub fn with<H: LockHolder, T>(&self, holder: &mut H, work: impl FnOnce(&mut H) -> T) -> T {
         let locks = holder.keyspace_mut().lock_set();
         let before = locks.enter(&NumberSet::default());
-        locks.visit(self.id);
+        locks.latch(self.id);
         let result = work(holder);
         let keyspace = holder.keyspace_mut();
         if let Some(changes) = keyspace.observed().take_changes() {
@@ -71,7 +71,7 @@ impl LockedKeys {
     pub fn unlock<H: LockHolder>(self, holder: &mut H) -> StripeGuard<'_, H> {
         let guard = StripeGuard::new(holder);
         let keyspace = guard.0.keyspace_mut();
-        keyspace.lock_set().visit(self.id);
+        keyspace.lock_set().latch(self.id);
         keyspace.lock_set().unlock_keys(self.id);
         keyspace.observed().restore_changes(self.changes.into_inner());
         guard
@@ -81,7 +81,7 @@ impl LockedKeys {
     pub fn try_widen(self, holder: &mut impl LockHolder) -> Result<ParkedStripes, LockedKeys> {
         let guard = StripeGuard::new(holder);
         let keyspace = guard.0.keyspace_mut();
-        keyspace.lock_set().visit(self.id);
+        keyspace.lock_set().latch(self.id);
         if !keyspace.lock_set().try_widen(self.id) {
             return Err(self);
         }

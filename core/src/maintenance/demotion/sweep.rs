@@ -1,4 +1,4 @@
-//! Visits every key once per lap, in an order in which any part of the lap is a fair sample.
+//! Visits every key once per pass, in an order in which any part of the pass is a fair sample.
 //!
 //! Keys with one hash tag are neighbours, and often equally hot. A sweep in key order would compare
 //! them only with each other. So all stripes advance together, each in proportion to its size.
@@ -12,18 +12,18 @@ use ringfort_store::{Cursor, Database, EntryRef};
 /// The entries that a step visits, in some microseconds.
 const STEP_ENTRIES: usize = 64;
 
-/// The [`StripeScan::progress`] of a whole lap.
-const LAP: u64 = 1 << 40;
+/// The [`StripeScan::progress`] of a whole pass.
+const PASS: u64 = 1 << 40;
 
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// The stripes that this lap has yet to finish.
+    /// The stripes that this pass has yet to finish.
     stripes: BinaryHeap<Reverse<StripeScan>>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StripeScan {
-    /// The point in the lap at which its next step is due.
+    /// The point in the pass at which its next step is due.
     progress: u64,
     progress_per_step: u64,
     database: usize,
@@ -32,22 +32,22 @@ struct StripeScan {
 }
 
 impl Sweep {
-    pub(super) fn is_between_laps(&self) -> bool {
+    pub(super) fn is_between_passes(&self) -> bool {
         self.stripes.is_empty()
     }
 
     /// Calls `visit` with some entries of one stripe, and their database's index. Returns `false` if
-    /// the stripe is locked, so that this lap omits the rest of it.
+    /// the stripe is locked, so that this pass omits the rest of it.
     pub(super) fn step(
         &mut self,
         databases: &[&mut Database],
         mut visit: impl FnMut(usize, EntryRef),
     ) -> bool {
-        if self.is_between_laps() {
-            self.begin_lap(databases);
+        if self.is_between_passes() {
+            self.begin_pass(databases);
         }
         let Some(Reverse(mut scan)) = self.stripes.pop() else { return true };
-        // The databases of a load or an import may have gone since the lap began.
+        // The databases of a load or an import may have gone since the pass began.
         let Some(database) = databases.get(scan.database) else { return true };
         if !database.try_lock_unless_reserved(scan.stripe) {
             return false;
@@ -63,10 +63,10 @@ impl Sweep {
         true
     }
 
-    fn begin_lap(&mut self, databases: &[&mut Database]) {
+    fn begin_pass(&mut self, databases: &[&mut Database]) {
         for (database, keys) in databases.iter().enumerate() {
             for (stripe, len) in keys.stripe_lens(false) {
-                let progress_per_step = LAP / len.div_ceil(STEP_ENTRIES) as u64;
+                let progress_per_step = PASS / len.div_ceil(STEP_ENTRIES) as u64;
                 // Otherwise all small stripes would take their only step at the start.
                 let progress = progress_per_step / STRIPES as u64 * stripe as u64;
                 let cursor = Cursor::START;

@@ -66,7 +66,7 @@ struct WeightedStripe {
 /// Whether a suspended unit has locked `key`, whose stripe this worker holds.
 pub(super) fn is_locked(keyspace: &Keyspace, key: Fingerprint) -> bool {
     let locks = keyspace.lock_set();
-    locks.is_visiting()
+    locks.holds_latch()
         && locks.is_any_locked(&NumberSet::of(key.slot.stripe()), std::iter::once(key.hash))
 }
 
@@ -155,7 +155,7 @@ impl Sampler {
         let mut locked = 0;
         let visit = |entry: EntryRef<'_>| {
             let key = || keyspace.hasher.key(entry.key()).fingerprint();
-            match keyspace.lock_set().is_visiting() && is_locked(keyspace, key()) {
+            match keyspace.lock_set().holds_latch() && is_locked(keyspace, key()) {
                 true => locked += 1,
                 false => f(&keyspace.settings, database, entry),
             }

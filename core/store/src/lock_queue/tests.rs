@@ -54,7 +54,7 @@ impl Node {
         let locks = &self.workers[client.worker].0;
         locks.open_guard();
         let is_locked =
-            locks.try_lock_all(&client.stripes) && locks.is_turn_of(&client.stripes, priority);
+            locks.try_lock_all(&client.stripes) && locks.may_keep(&client.stripes, priority);
         if is_locked {
             locks.park(&client.stripes);
             self.grants += 1;

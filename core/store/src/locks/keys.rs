@@ -162,14 +162,14 @@ impl KeyLocks {
 impl LockSet {
     /// Whether this worker holds a latch. If so, some keys of its stripes may be locked by others.
     #[inline]
-    pub fn is_visiting(&self) -> bool {
+    pub fn holds_latch(&self) -> bool {
         self.holds_latch.get()
     }
 
     /// Whether this worker holds all stripes, with all their keys.
     #[inline]
     pub fn holds_node(&self) -> bool {
-        self.held() == NumberSet::FULL && !self.is_visiting()
+        self.held() == NumberSet::FULL && !self.holds_latch()
     }
 
     /// Returns the stripes that have key locks.
@@ -191,14 +191,14 @@ impl LockSet {
         hashes: impl Iterator<Item = u64>,
         own: Option<KeyLockId>,
     ) -> Result<(), Refusal> {
-        if !self.is_visiting() && !self.is_any_parked(stripes) {
+        if !self.holds_latch() && !self.is_any_parked(stripes) {
             return if self.try_lock_all(stripes) { Ok(()) } else { Err(Refusal::Busy) };
         }
         let mut table = self.key_locks.table();
         let wanted = loop {
             let wanted = stripes.within(&table.key_locked).without(&self.latched.get());
             let is_busy = wanted.meets(&table.latched);
-            match self.is_visiting() {
+            match self.holds_latch() {
                 true if is_busy => return Err(Refusal::Busy),
                 false if is_busy || table.waiting_holders > 0 => table = self.key_locks.wait(table),
                 _ => break wanted,
@@ -222,8 +222,8 @@ impl LockSet {
 
     /// Latches the stripes of the lock `id`, as part of the current guard. Blocks the thread while
     /// another worker has latched one of them.
-    pub fn visit(&self, id: KeyLockId) {
-        assert!(!self.is_visiting(), "the holder of a latch must not wait for another");
+    pub fn latch(&self, id: KeyLockId) {
+        assert!(!self.holds_latch(), "the holder of a latch must not wait for another");
         let mut table = self.key_locks.table();
         let stripes = table.keys_of(id).stripes;
         table.waiting_holders += 1;
@@ -415,7 +415,7 @@ mod tests {
 
     fn unlock_key(locks: &LockSet, id: KeyLockId) {
         guarded(locks, || {
-            locks.visit(id);
+            locks.latch(id);
             locks.unlock_keys(id);
         });
     }
@@ -457,7 +457,7 @@ mod tests {
             let first = lock_key(&locks, "first");
             let second = lock_key(&locks, "second");
             let widen = || {
-                locks.visit(first);
+                locks.latch(first);
                 locks.try_widen(first) && locks.holds_node()
             };
             assert!(!guarded(&locks, widen));
@@ -509,7 +509,7 @@ mod tests {
             }
             for _ in 0..ROUNDS {
                 guarded(&holder, || {
-                    holder.visit(id);
+                    holder.latch(id);
                     increment();
                 });
             }

@@ -72,7 +72,7 @@ pub async fn contents(
     }
     let locked = client.enter(all_stripes()).await?;
     let definition = &index.definition;
-    let own_keys = locked.loan().with_changes(|changes| {
+    let own_keys = locked.parked_ref().with_changes(|changes| {
         let has_bulk_change = changes.is_replaced || !changes.merged.is_empty();
         if has_bulk_change { None } else { Some(changes.keys.clone()) }
     });

@@ -32,7 +32,7 @@ pub async fn step<T>(
 
 /// Tells the machine that the stored data has been loaded.
 pub async fn loaded(cx: &Handle<impl Context>) {
-    let mark = cx.borrow().replication().shared.persistence.aof().loaded_mark().cloned();
+    let mark = cx.borrow().replication().shared.persistence.aof().loaded_checkpoint().cloned();
     step(cx, |machine, facts| {
         mark.into_iter().for_each(|mark| machine.handle_recovered(mark.summary, facts));
         machine.handle_loaded(facts);

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_net::{Waker, blocking};
-use ringfort_replication::append_only::marks::Mark;
+use ringfort_replication::append_only::checkpoints::Checkpoint;
 use ringfort_replication::append_only::writer::{
     AofWriter, Route, SyncPolicy, SyncerStep, WriterAction, WriterStatus, WriterStep,
 };
@@ -32,10 +32,10 @@ const DELAYED_US: u64 = 2_000_000;
 const SPIN_US: u64 = 20;
 
 /// Returns the position at the end of the log, if this node is a complete synchronous member.
-pub type MarkSource = Arc<dyn Fn() -> Option<Mark> + Send + Sync>;
+pub type CheckpointSource = Arc<dyn Fn() -> Option<Checkpoint> + Send + Sync>;
 
 pub struct Appender {
-    marks: MarkSource,
+    checkpoints: CheckpointSource,
     log: Arc<Log>,
     substitutes: Arc<Substitutes>,
     /// The open incremental AOF file, locked during a write. `None` once the appender has finished.
@@ -182,7 +182,7 @@ impl Appender {
     /// if a thread cannot be spawned.
     pub(super) fn start(
         log: Arc<Log>,
-        marks: MarkSource,
+        checkpoints: CheckpointSource,
         output: IncrementWriter,
         workers: Vec<Waker>,
         notify: Box<dyn Fn() + Send + Sync>,
@@ -190,7 +190,7 @@ impl Appender {
         let appender = Arc::new(Appender {
             substitutes: log.record_substitutes(),
             log,
-            marks,
+            checkpoints,
             machine: Mutex::new(AofWriter::new(output.offset(), now_ms())),
             status: PublishedStatus::default(),
             stats: AppenderStats {
@@ -392,15 +392,16 @@ impl Appender {
     fn write(&self, output: &mut Option<IncrementWriter>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
         let (began_us, slowest_us) = (monotonic_us(), self.stats.slowest_write_us());
-        let mark = (self.marks)();
-        let end = mark.as_ref().map_or_else(|| self.log.end(), |mark| mark.offset);
+        let checkpoint = (self.checkpoints)();
+        let end =
+            checkpoint.as_ref().map_or_else(|| self.log.end(), |checkpoint| checkpoint.offset);
         // After the AOF is closed, the log may continue with other data.
         let closed_at = self.status.closed_at.load(SeqCst);
-        let (mark, mut reached) = (mark.filter(|_| closed_at == u64::MAX), 0);
+        let (checkpoint, mut reached) = (checkpoint.filter(|_| closed_at == u64::MAX), 0);
         let written =
-            self.write_increments(output, end.min(closed_at), mark.as_ref(), &mut reached);
-        // A member acknowledges nothing beyond its last mark.
-        if mark.is_some() {
+            self.write_increments(output, end.min(closed_at), checkpoint.as_ref(), &mut reached);
+        // A member acknowledges nothing beyond its last checkpoint.
+        if checkpoint.is_some() {
             reached = if written.is_ok() { end } else { 0 };
         }
         self.update(|machine| machine.handle_written(reached, described(&written)));
@@ -417,7 +418,7 @@ impl Appender {
         &self,
         output: &mut IncrementWriter,
         end: u64,
-        mark: Option<&Mark>,
+        checkpoint: Option<&Checkpoint>,
         reached: &mut u64,
     ) -> io::Result<()> {
         let now_s = self.is_stamped.load(Relaxed).then(|| wall_clock_ms() / 1000);
@@ -427,8 +428,8 @@ impl Appender {
             // next file repeats them.
             let snapshot_point = lock(&self.next).front().map(IncrementWriter::offset);
             let bytes_before = output.file_bytes;
-            let (end, mark) = snapshot_point.map_or((end, mark), |point| (point, None));
-            let written = output.write(&self.log, &self.substitutes, end, now_s, mark);
+            let (end, checkpoint) = snapshot_point.map_or((end, checkpoint), |point| (point, None));
+            let written = output.write(&self.log, &self.substitutes, end, now_s, checkpoint);
             self.stats.open_bytes.store(output.file_bytes, Relaxed);
             let mut unsynced = lock(&self.unsynced);
             let is_known = unsynced.last().is_some_and(|last| Arc::ptr_eq(last, &output.file));

@@ -22,8 +22,8 @@ use ringfort_core::propagation::dialect::Dialect;
 use ringfort_core::propagation::doubts::Doubts;
 use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_engine::locks::lock_all;
+use ringfort_replication::append_only::checkpoints::{Checkpoint, CheckpointReader};
 use ringfort_replication::append_only::damage::{self, TailDamage};
-use ringfort_replication::append_only::marks::{Mark, MarkReader};
 use ringfort_replication::append_only::{
     AofFileKind, AofPosition, Manifest, ScannedBytes, Scanner, scan,
 };
@@ -59,12 +59,12 @@ pub async fn begin<C: Context>(
         return written.map_err(unwritable);
     }
     let started = Instant::now();
-    let (loaded, mark) = load_all(cx, load_guard, &directory, &manifest).await?;
+    let (loaded, checkpoint) = load_all(cx, load_guard, &directory, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
     ringfort_server::notice!("Loaded the AOF in {took_s:.3} seconds");
     // Replayed commands do not count in the statistics.
     on_all_workers(cx, C::reset_statistics).await;
-    resume_appending(cx, directory, manifest, loaded, mark).await
+    resume_appending(cx, directory, manifest, loaded, checkpoint).await
 }
 
 async fn read_manifest(
@@ -129,7 +129,7 @@ async fn load_all(
     load_guard: &load::LoadGuard,
     directory: &AofDirectory,
     manifest: &Manifest,
-) -> Result<(LoadedFiles, Option<Mark>), PersistenceError> {
+) -> Result<(LoadedFiles, Option<Checkpoint>), PersistenceError> {
     let files = {
         let (layout, manifest) = (directory.layout.clone(), manifest.clone());
         blocking_io(cx, move || Ok(layout.listed_files(&manifest))).await?
@@ -140,17 +140,17 @@ async fn load_all(
     })?;
     cx.borrow().persistence().shared.loading.total_bytes.store(total_bytes, Relaxed);
     replace_file_doubts(&*cx.borrow(), Doubts::empty());
-    let (mut loaded, mut marks) = (LoadedFiles::default(), MarkReader::default());
+    let (mut loaded, mut checkpoints) = (LoadedFiles::default(), CheckpointReader::default());
     for file in &files {
         let (started, entry) = (Instant::now(), &file.entry);
-        let one = load_one(cx, load_guard, file, loaded.checksum, &mut marks).await;
+        let one = load_one(cx, load_guard, file, loaded.checksum, &mut checkpoints).await;
         loaded = one.map_err(|error| PersistenceError::in_file(&file.path, error))?;
         let took_s = started.elapsed().as_secs_f64();
         let kind = if entry.kind == AofFileKind::Base { "base" } else { "incr" };
         ringfort_server::notice!("Loaded the {kind} file {} in {took_s:.3} seconds", entry.name);
     }
     manifest.files().for_each(|entry| directory.mark_known(entry));
-    Ok((loaded, marks.last))
+    Ok((loaded, checkpoints.last))
 }
 
 /// Loads one AOF file: its RDB preamble, if any, then its commands. An incomplete write at the end
@@ -161,7 +161,7 @@ async fn load_one(
     load_guard: &load::LoadGuard,
     listed: &ListedFile,
     checksum_before: u64,
-    marks: &mut MarkReader,
+    checkpoints: &mut CheckpointReader,
 ) -> Result<LoadedFiles, PersistenceError> {
     let file = load::open(cx, &listed.path).await?;
     let head = {
@@ -187,7 +187,7 @@ async fn load_one(
         replace_file_doubts(&*cx.borrow(), position.doubts());
         load::commit(cx, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
-    let run = run_commands(cx, &file, from, marks).await?;
+    let run = run_commands(cx, &file, from, checkpoints).await?;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     if run.whole_bytes < bytes {
         let (file, range) = (Arc::clone(&file), run.broken_at..bytes);
@@ -252,7 +252,7 @@ async fn run_commands<C: Context>(
     cx: &Handle<C>,
     file: &Arc<File>,
     from: u64,
-    marks: &mut MarkReader,
+    checkpoints: &mut CheckpointReader,
 ) -> Result<ReplayResult, PersistenceError> {
     /// The number of AOF bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
@@ -296,7 +296,7 @@ async fn run_commands<C: Context>(
                         shared.history.update(|history| history.load_filter_defaults(values));
                     }
                     place = line.and_then(|line| {
-                        marks.handle_annotation(&line);
+                        checkpoints.handle_annotation(&line);
                         Some((AofPosition::parse(&line)?, scanner.offset() - line.len() as u64))
                     });
                     annotation_bytes += bytes as u64;
@@ -372,13 +372,13 @@ async fn truncate_tail(
 
 /// Resumes writing the AOF after it was loaded at startup: deletes obsolete files, opens or creates
 /// the last incremental file, and starts the replication log and the appender. Replication resumes
-/// from the position in `loaded`, if any, and otherwise from a member's `mark`.
+/// from the position in `loaded`, if any, and otherwise from a member's `checkpoint`.
 async fn resume_appending(
     cx: &Handle<impl Context>,
     directory: AofDirectory,
     mut manifest: Manifest,
     loaded: LoadedFiles,
-    mark: Option<Mark>,
+    checkpoint: Option<Checkpoint>,
 ) -> Result<(), PersistenceError> {
     let keeps_history = cx.borrow().config().persistence.aof_disable_auto_gc;
     let open = move || {
@@ -414,20 +414,20 @@ async fn resume_appending(
     lock(&shared.append_only.rewrites).handle_base(base_bytes);
     // Locking all stripes also excludes a concurrent role change.
     let locked = lock_all(cx).await;
-    let mark = mark.filter(|_| cx.borrow().is_member());
-    match (loaded.place, &mark) {
+    let checkpoint = checkpoint.filter(|_| cx.borrow().is_member());
+    match (loaded.place, &checkpoint) {
         (Some(place), _) => {
             resume_replication_at(&mut *cx.borrow_mut(), place.replid, place.offset, place.database)
         }
-        // The data may go beyond the mark, so no other node shares this history.
-        (None, Some(mark)) => {
+        // The data may go beyond the checkpoint, so no other node shares this history.
+        (None, Some(checkpoint)) => {
             let replid = ringfort_process::random::replid();
-            resume_replication_at(&mut *cx.borrow_mut(), replid, mark.offset, 0)
+            resume_replication_at(&mut *cx.borrow_mut(), replid, checkpoint.offset, 0)
         }
         (None, None) => shared.history.start_log(),
     }
-    if let Some(mark) = mark.filter(|it| it.offset == shared.history.log.end()) {
-        shared.append_only.loaded_mark.get_or_init(|| mark);
+    if let Some(checkpoint) = checkpoint.filter(|it| it.offset == shared.history.log.end()) {
+        shared.append_only.loaded_checkpoint.get_or_init(|| checkpoint);
     }
     let reader = shared
         .history

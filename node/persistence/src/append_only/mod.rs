@@ -32,7 +32,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex, OnceLock};
 
-pub use appender::{Appender, MarkSource};
+pub use appender::{Appender, CheckpointSource};
 pub use directory::AofDirectory;
 pub use load::{begin, reload};
 pub use maintenance::{
@@ -43,7 +43,7 @@ use output::IncrementWriter;
 pub use progress::AofProgress;
 pub use rewrite::begin_with;
 use ringfort_engine::Restrictions;
-use ringfort_replication::append_only::marks::Mark;
+use ringfort_replication::append_only::checkpoints::Checkpoint;
 use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
 use ringfort_resp::error::Error;
 use ringfort_server::holds::Cause;
@@ -66,9 +66,9 @@ pub struct AppendOnly {
     /// only these obsolete: the data of any other file was never in memory.
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
     locked: Arc<directory::LockedDirectories>,
-    marks: OnceLock<MarkSource>,
-    /// The last mark of the AOF that was loaded at startup, if the log continues from there.
-    loaded_mark: OnceLock<Mark>,
+    checkpoints: OnceLock<CheckpointSource>,
+    /// The last checkpoint of the AOF that was loaded at startup, if the log continues from there.
+    loaded_checkpoint: OnceLock<Checkpoint>,
 }
 
 impl AppendOnly {
@@ -77,12 +77,12 @@ impl AppendOnly {
     }
 
     /// Must be called once, before the workers start.
-    pub fn set_mark_source(&self, source: MarkSource) {
-        assert!(self.marks.set(source).is_ok(), "the AOF has one source of marks");
+    pub fn set_checkpoint_source(&self, source: CheckpointSource) {
+        assert!(self.checkpoints.set(source).is_ok(), "the AOF has one source of checkpoints");
     }
 
-    pub fn loaded_mark(&self) -> Option<&Mark> {
-        self.loaded_mark.get()
+    pub fn loaded_checkpoint(&self) -> Option<&Checkpoint> {
+        self.loaded_checkpoint.get()
     }
 
     /// Returns the current appender, or `None` if no AOF is being written.
@@ -166,8 +166,8 @@ fn open_append_only(
     let workers = (0..cx.workers()).map(|to| cx.waker_of(to).clone()).collect();
     let log = Arc::clone(&shared.history.log);
     let notify = move || shared.append_only.update_restriction();
-    let marks = Arc::clone(file.marks.get().expect("it is set at startup"));
-    let appender = Appender::start(log, marks, output, workers, Box::new(notify))?;
+    let checkpoints = Arc::clone(file.checkpoints.get().expect("it is set at startup"));
+    let appender = Appender::start(log, checkpoints, output, workers, Box::new(notify))?;
     *current = Some(Arc::clone(&appender));
     file.generation.fetch_add(1, Release);
     drop(current);

@@ -7,7 +7,7 @@ use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use ringfort_replication::append_only::marks::Mark;
+use ringfort_replication::append_only::checkpoints::Checkpoint;
 use ringfort_replication::append_only::{AofFilter, scan};
 use ringfort_replication::log::{Log, Reader, Substitutes};
 use ringfort_store::rdb::crc64;
@@ -52,7 +52,7 @@ pub struct IncrementWriter {
     /// Whether the data read so far for the AOF ends with a complete command, outside a
     /// transaction.
     is_whole: bool,
-    last_mark: Option<Mark>,
+    last_checkpoint: Option<Checkpoint>,
 }
 
 impl IncrementWriter {
@@ -74,7 +74,7 @@ impl IncrementWriter {
             rest: VecDeque::new(),
             stamped_s: None,
             is_whole: true,
-            last_mark: None,
+            last_checkpoint: None,
         }
     }
 
@@ -95,7 +95,7 @@ impl IncrementWriter {
     }
 
     /// Writes the replication log to the AOF up to offset `end`, which must be a record boundary.
-    /// `now_s` is the timestamp to annotate, and `mark` follows the data. After an error, the next
+    /// `now_s` is the timestamp to annotate, and `checkpoint` follows the data. After an error, the next
     /// call continues with the unwritten data.
     pub fn write(
         &mut self,
@@ -103,16 +103,16 @@ impl IncrementWriter {
         substitutes: &Substitutes,
         end: u64,
         now_s: Option<i64>,
-        mark: Option<&Mark>,
+        checkpoint: Option<&Checkpoint>,
     ) -> io::Result<()> {
         loop {
             self.read(log, substitutes, end, now_s);
-            if let Some(mark) = mark
+            if let Some(checkpoint) = checkpoint
                 && self.offset() >= end
-                && self.last_mark.as_ref() != Some(mark)
+                && self.last_checkpoint.as_ref() != Some(checkpoint)
             {
-                let previous = self.last_mark.replace(mark.clone());
-                self.add(mark.lines(previous.as_ref()).into_bytes());
+                let previous = self.last_checkpoint.replace(checkpoint.clone());
+                self.add(checkpoint.lines(previous.as_ref()).into_bytes());
             }
             if self.rest.is_empty() {
                 self.is_whole = true;

@@ -44,7 +44,7 @@ pub use reservation::{
     abort, abort_without_stopping_writes, cancel, cancel_background_save, forget_sink, interrupt,
     release, try_reserve, wait_for_cancelled,
 };
-use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_replication::snapshot::Merger;
 use ringfort_search::indexes::GraphParts;
 use ringfort_server::Handle;
@@ -69,7 +69,7 @@ pub struct WorkerSnapshot<C> {
     streamer: Option<Streamer<C>>,
     /// A task has locked all stripes, and lets this worker read the ones it owns for the running
     /// snapshot.
-    loan: Option<Loan>,
+    parked_ref: Option<ParkedRef>,
     /// Set from the snapshot point until the producer's first turn, in which it sends these parts.
     early_parts: Option<Vec<SnapshotPart>>,
     /// The number of snapshot files that are being written for this worker.
@@ -83,7 +83,7 @@ impl<C> WorkerSnapshot<C> {
         WorkerSnapshot {
             producer: None,
             streamer: None,
-            loan: None,
+            parked_ref: None,
             early_parts: None,
             open_files: 0,
             graphs: GraphParts::default(),

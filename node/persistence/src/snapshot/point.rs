@@ -82,11 +82,11 @@ impl FrozenDataset {
 
     /// Allows or stops the workers' use of their locked stripes for the running snapshot.
     pub(super) async fn lend<C: Context>(&self, cx: &Handle<C>, is_lent: bool) {
-        let loan = is_lent.then(|| self.locked.loan());
+        let parked_ref = is_lent.then(|| self.locked.parked_ref());
         let lend = move |cx: &mut C| {
             let own = cx.keyspace().own;
-            cx.persistence_mut().snapshot.loan =
-                loan.as_ref().map(|it| it.filter(|stripe| own.has(stripe)));
+            cx.persistence_mut().snapshot.parked_ref =
+                parked_ref.as_ref().map(|it| it.filter(|stripe| own.has(stripe)));
         };
         on_all_workers(cx, lend).await;
     }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::select;
-use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_core::keyspace::snapshot;
 use ringfort_engine::background::{self, BackgroundWork};
 use ringfort_replication::rdb::writer;
@@ -116,31 +116,33 @@ pub fn produce_chunk(cx: &mut impl Context) {
     for part in cx.persistence_mut().snapshot.early_parts.take().unwrap_or_default() {
         submit_chunk(cx, part);
     }
-    produce_chunk_with(cx, cx.persistence().snapshot.loan.clone().as_ref());
-    background::queue_for_missed_stripes(cx, BackgroundWork::Snapshot, |cx, loan| {
+    produce_chunk_with(cx, cx.persistence().snapshot.parked_ref.clone().as_ref());
+    background::queue_for_missed_stripes(cx, BackgroundWork::Snapshot, |cx, parked_ref| {
         for _ in 0..CHUNKS_PER_TURN {
             if cx.persistence().snapshot.has_work() {
-                produce_chunk_with(cx, Some(loan));
+                produce_chunk_with(cx, Some(parked_ref));
             }
         }
     });
 }
 
-fn produce_chunk_with(cx: &mut impl Context, loan: Option<&Loan>) {
+fn produce_chunk_with(cx: &mut impl Context, parked_ref: Option<&ParkedRef>) {
     let (stats, now_ms) = (&cx.keyspace().stats, cx.now().mono_ms());
     let uses = stats.keyspace_hits + stats.keyspace_misses + stats.dirty;
     // `rdb-key-save-delay` is checked between chunks.
     let is_paced = cx.config().persistence.rdb_key_save_delay != 0;
     let producer = cx.persistence_mut().snapshot.producer.as_mut().filter(|_| !is_paced);
     let scale = producer.map_or(1, |producer| producer.scale(uses, now_ms));
-    let has_cold_progress = produce_cold(cx, loan, scale * CHUNK_BYTES);
+    let has_cold_progress = produce_cold(cx, parked_ref, scale * CHUNK_BYTES);
     let producer = producer_of(cx);
     // A step over no entries still returns the old values that writes have handed over.
     let imported_entries = if producer.is_backlogged() { 0 } else { CHUNK_ENTRIES };
     let entries = if producer.awaits_pass { 0 } else { imported_entries };
     let has_cold_left = producer.cold.as_ref().is_some_and(|cold| !cold.is_done());
     let captured = next_imported_part(cx, imported_entries).or_else(|| {
-        background::step(cx, loan, |cx| snapshot::step_scaled(cx.keyspace_mut(), entries, scale))
+        background::step(cx, parked_ref, |cx| {
+            snapshot::step_scaled(cx.keyspace_mut(), entries, scale)
+        })
     });
     let published = &cx.counters()[cx.id()].handed_over_bytes;
     if scale == 1 || published.load(Relaxed) > 0 {
@@ -173,7 +175,7 @@ fn producer_of<C: Context>(cx: &mut C) -> &mut Producer {
 
 /// Submits about `bytes_max` of the cold entries that have been read. Returns whether it has made
 /// progress.
-fn produce_cold(cx: &mut impl Context, loan: Option<&Loan>, bytes_max: usize) -> bool {
+fn produce_cold(cx: &mut impl Context, parked_ref: Option<&ParkedRef>, bytes_max: usize) -> bool {
     let producer = producer_of(cx);
     let is_open = producer.is_open;
     let Some(mut cold) = producer.cold.take_if(|_| !is_open) else { return false };
@@ -184,7 +186,7 @@ fn produce_cold(cx: &mut impl Context, loan: Option<&Loan>, bytes_max: usize) ->
     }
     let had_pass = cold.has_pass();
     let has_passed = had_pass
-        && background::step(cx, loan, |cx| {
+        && background::step(cx, parked_ref, |cx| {
             cold.continue_pass(cx.keyspace_mut(), bytes_max, &mut parts)
         });
     let has_pass_ended = had_pass && !cold.has_pass();

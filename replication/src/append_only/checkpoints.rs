@@ -3,8 +3,8 @@
 //! Each write ends with `#OFFSET:n`. If the [`LogSummary`] has changed, and in a new file, lines of
 //! the form `#QUORUM:index:text` precede it, because Redis limits an annotation's length.
 //!
-//! After a crash, commands may follow the last mark. The member has not acknowledged them, so the
-//! mark is a lower bound of its data that covers every acknowledgement.
+//! After a crash, commands may follow the last checkpoint. The member has not acknowledged them, so the
+//! checkpoint is a lower bound of its data that covers every acknowledgement.
 
 use std::fmt::Write;
 
@@ -14,14 +14,14 @@ use crate::synchronous::{LogSummary, Words};
 const CHARACTERS_MAX: usize = 250;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct Checkpoint {
     pub offset: u64,
     pub summary: LogSummary,
 }
 
-impl Mark {
-    /// Returns the lines that record this mark in a file whose last one is `previous`.
-    pub fn lines(&self, previous: Option<&Mark>) -> String {
+impl Checkpoint {
+    /// Returns the lines that record this checkpoint in a file whose last one is `previous`.
+    pub fn lines(&self, previous: Option<&Checkpoint>) -> String {
         let mut lines = String::new();
         if previous.is_none_or(|it| it.summary != self.summary) {
             let text = self.summary.encode();
@@ -35,15 +35,15 @@ impl Mark {
     }
 }
 
-/// Finds the last mark among the annotations of an AOF's files.
+/// Finds the last checkpoint among the annotations of an AOF's files.
 #[derive(Debug, Default)]
-pub struct MarkReader {
+pub struct CheckpointReader {
     /// The summary that the next offset will take effect with, if it is a new one.
     text: Option<String>,
-    pub last: Option<Mark>,
+    pub last: Option<Checkpoint>,
 }
 
-impl MarkReader {
+impl CheckpointReader {
     pub fn handle_annotation(&mut self, line: &[u8]) {
         let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches(['\r', '\n']);
         if let Some((index, part)) = line.strip_prefix("#QUORUM:").and_then(|it| it.split_once(':'))
@@ -56,7 +56,7 @@ impl MarkReader {
                 None => self.last.take().map(|it| it.summary),
             };
             let offset = offset.parse::<i64>().ok().and_then(|it| it.try_into().ok());
-            self.last = offset.zip(summary).map(|(offset, summary)| Mark { offset, summary });
+            self.last = offset.zip(summary).map(|(offset, summary)| Checkpoint { offset, summary });
         }
     }
 }
@@ -65,34 +65,35 @@ impl MarkReader {
 mod tests {
     use super::*;
 
-    fn mark(offset: u64, term: u64, slots: &str) -> Mark {
+    fn checkpoint(offset: u64, term: u64, slots: &str) -> Checkpoint {
         let text = format!("5 {term}-0 1 2 1 host:1 2 host:2 none slots{slots}");
-        Mark { offset, summary: LogSummary::decode(text.as_bytes()).unwrap() }
+        Checkpoint { offset, summary: LogSummary::decode(text.as_bytes()).unwrap() }
     }
 
-    fn last_in(text: &str) -> Option<Mark> {
-        let mut reader = MarkReader::default();
+    fn last_in(text: &str) -> Option<Checkpoint> {
+        let mut reader = CheckpointReader::default();
         text.split_inclusive('\n').for_each(|line| reader.handle_annotation(line.as_bytes()));
         reader.last
     }
 
     #[test]
-    fn a_file_that_ends_after_any_line_has_its_last_whole_mark() {
-        let marks = [mark(10, 1, ""), mark(20, 1, ""), mark(30, 2, &",7-9".repeat(600))];
+    fn a_file_that_ends_after_any_line_has_its_last_whole_checkpoint() {
+        let checkpoints =
+            [checkpoint(10, 1, ""), checkpoint(20, 1, ""), checkpoint(30, 2, &",7-9".repeat(600))];
         let (mut file, mut previous) = (String::new(), None);
-        for mark in &marks {
-            for line in mark.lines(previous).split_inclusive('\n') {
+        for checkpoint in &checkpoints {
+            for line in checkpoint.lines(previous).split_inclusive('\n') {
                 assert!(line.len() < 1024);
                 assert_eq!(last_in(&file).as_ref(), previous);
                 // The next process continues the file.
                 assert_eq!(
-                    last_in(&(file.clone() + &marks[0].lines(None))).as_ref(),
-                    marks.first()
+                    last_in(&(file.clone() + &checkpoints[0].lines(None))).as_ref(),
+                    checkpoints.first()
                 );
                 file += line;
             }
-            previous = Some(mark);
+            previous = Some(checkpoint);
         }
-        assert_eq!(last_in(&file).as_ref(), marks.last());
+        assert_eq!(last_in(&file).as_ref(), checkpoints.last());
     }
 }
