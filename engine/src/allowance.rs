@@ -172,7 +172,7 @@ mod tests {
         let fill = SharedFill::default();
         let mut allowance = renewed(&fill, 4, 40, true);
         assert_eq!(allowance.spend(&fill, 110), Some(100));
-        let is_outdated = [-10_000, -100, 100, 10_000].map(|it| allowance.is_outdated(&fill, it));
+        let is_outdated = [-10_000, -100, 100, 10_000].map(|own| allowance.is_outdated(&fill, own));
         assert_eq!(is_outdated, [true, false, false, true]);
         renewed(&fill, 4, 400, false);
         assert_eq!(allowance.spend(&fill, 110), Some(100));

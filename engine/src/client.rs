@@ -260,7 +260,11 @@ impl<N: Node> Client<N> {
     /// command waited, and the write would not be logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
         let result = N::check_role(&self.worker.borrow(), self.caller, writes);
-        if self.admission.as_ref().is_some_and(|it| it.writes.is_ok()) { Ok(()) } else { result }
+        if self.admission.as_ref().is_some_and(|admission| admission.writes.is_ok()) {
+            Ok(())
+        } else {
+            result
+        }
     }
 
     pub(crate) fn effects(&self) -> RefMut<'_, Effects> {
@@ -371,8 +375,8 @@ impl<N: Node> Worker<N> {
     {
         let bytes_max = self.keyspace().settings.string_bytes_max;
         let command = connection.last_command();
-        ringfort_server::start_task(self, index, connection, |it| {
-            task(Client::new(it, command, bytes_max))
+        ringfort_server::start_task(self, index, connection, |client| {
+            task(Client::new(client, command, bytes_max))
         })
     }
 }

@@ -112,8 +112,9 @@ impl KeyWaits {
     /// whose group is deleted with the key.
     pub fn keys_of_groups(&self) -> usize {
         let all = self.all();
-        let readers =
-            all.iter().filter(|it| it.command.spec.waits_for == WaitsFor::EntriesForGroup);
+        let readers = all
+            .iter()
+            .filter(|blocked| blocked.command.spec.waits_for == WaitsFor::EntriesForGroup);
         let keys = readers.flat_map(|blocked| {
             blocked.sources().map(|key| (blocked.context.database, key)).collect::<Vec<_>>()
         });
@@ -411,7 +412,8 @@ impl<N: Node> Worker<N> {
         self.refuse_waiters(|worker, command, context| {
             let server = worker.server_mut();
             let connection = server.connections_mut().client(context.client);
-            let user = connection.and_then(|it| it.session().restricted_user().cloned());
+            let user =
+                connection.and_then(|connection| connection.session().restricted_user().cloned());
             let Some(user) = user else { return Ok(()) };
             let (sender, place) = (Sender::Client(context.client), access::Context::TopLevel);
             let allowed = server.enforce(sender, &user, &command, context.database, place);
@@ -448,8 +450,9 @@ impl<N: Node> Worker<N> {
     pub fn unblock_key_waits(&mut self) {
         let kept = self.redirect_waiters_to_primary();
         let connections = self.server_mut().connections_mut().iter_mut();
-        let connections = connections.filter(|it| !kept.contains(&it.id()));
-        let ended: Vec<_> = connections.filter_map(|it| it.unblock(Unblock::RoleChanged)).collect();
+        let connections = connections.filter(|connection| !kept.contains(&connection.id()));
+        let ended: Vec<_> =
+            connections.filter_map(|connection| connection.unblock(Unblock::RoleChanged)).collect();
         for call in ended {
             self.server_mut().calls_mut().finish(call, ());
         }
@@ -465,9 +468,9 @@ impl<N: Node> Worker<N> {
             let redirects = self.redirects();
             let Context { client, caller, protocol, .. } = blocked.context;
             let connection = self.server_mut().connections_mut().client(client);
-            if !connection
-                .is_some_and(|it| awaits_map || redirects && it.session().follows_redirects)
-            {
+            if !connection.is_some_and(|connection| {
+                awaits_map || redirects && connection.session().follows_redirects
+            }) {
                 continue;
             }
             clients.insert(client);

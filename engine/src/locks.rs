@@ -440,13 +440,17 @@ impl<N: Node> Worker<N> {
 
     /// Runs a waiting connection's input. Returns its request if the same command still waits.
     fn retry_connection(&mut self, index: ConnectionId, place: &mut Place) -> Option<Request> {
-        let connection =
-            self.server_mut().connection(index).filter(|it| it.wait() == Wait::Stripes)?;
+        let connection = self
+            .server_mut()
+            .connection(index)
+            .filter(|connection| connection.wait() == Wait::Stripes)?;
         connection.set_wait(Wait::None);
         let input_bytes = connection.input().len();
         input::resumed(self, index);
         // If it waits with less input, that is a later command, which belongs at the back.
-        self.server_mut().connection(index).filter(|it| it.input().len() == input_bytes)?;
+        self.server_mut()
+            .connection(index)
+            .filter(|connection| connection.input().len() == input_bytes)?;
         self.stripe_waits_mut().queue.pop_if(place, |request| request.is_of_connection(index))
     }
 

@@ -107,7 +107,8 @@ impl<N: Node> Worker<N> {
         }
         let now_ms = self.server().now().mono_ms();
         let connections = self.server().connections().iter();
-        let stalled_bytes: u64 = connections.map(|(_, it)| it.stalled_bytes(now_ms) as u64).sum();
+        let stalled_bytes: u64 =
+            connections.map(|(_, connection)| connection.stalled_bytes(now_ms) as u64).sum();
         if stalled_bytes > stalled_bytes_max { 0 } else { ledger.bytes_of_readers() }
     }
 

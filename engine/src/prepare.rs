@@ -135,10 +135,11 @@ impl<N: Node> Worker<N> {
         rest: &[u8],
         prepared: &mut Vec<Prepared>,
     ) {
-        let caches = session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast);
-        let looks = |it: &&Prepared| {
-            it.first_key > 0
-                && (caches || it.spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE)))
+        let caches =
+            session.tracking().is_some_and(|tracking| tracking.mode != TrackingMode::Broadcast);
+        let looks = |one: &&Prepared| {
+            one.first_key > 0
+                && (caches || one.spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE)))
         };
         self.prepare_pipeline(session.database, batch, rest, prepared, |one| {
             if looks(&one) {
@@ -147,7 +148,7 @@ impl<N: Node> Worker<N> {
         });
         self.keyspace()
             .tracking
-            .prefetch_found(prepared.iter().filter(looks).map(|it| it.key(b"")));
+            .prefetch_found(prepared.iter().filter(looks).map(|one| one.key(b"")));
     }
 }
 

@@ -139,7 +139,7 @@ impl<N: Node> Worker<N> {
         caller: Caller,
     ) -> Result<Permit, Error> {
         let commands = std::iter::once(command);
-        match admission.and_then(|it| it.slot_map.as_deref()) {
+        match admission.and_then(|admission| admission.slot_map.as_deref()) {
             Some(map) => self.check_keys(map, commands, database, caller).map(|()| Permit(())),
             None => self.admit_all(commands, database, caller),
         }
@@ -212,9 +212,9 @@ impl<N: Node> Worker<N> {
             {
                 return Err(Error::new("NOREPLICAS This node is not a primary with a quorum"));
             }
-            N::check_restrictions(self, caller, spec, queued.clone().map(|it| it.spec))?;
+            N::check_restrictions(self, caller, spec, queued.clone().map(|command| command.spec))?;
             // A transaction's scripts are judged by their flags, so that it cannot fail halfway.
-            let mut declared = queued.clone().filter_map(|it| self.declared_flags(&it));
+            let mut declared = queued.clone().filter_map(|command| self.declared_flags(&command));
             declared.try_for_each(|flags| N::check_restrictions_of_script(self, flags, caller))
         };
         let error = busy.or_else(|| refused().err())?;

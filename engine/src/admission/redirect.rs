@@ -28,7 +28,7 @@ impl<N: Node> Worker<N> {
         if !session.follows_redirects || !connection.kind().is_client() || !self.redirects() {
             return None;
         }
-        if !session.runs_any(command, |it| self.needs_primary(it, session.caller)) {
+        if !session.runs_any(command, |command| self.needs_primary(command, session.caller)) {
             return None;
         }
         if self.is_handing_over() {
@@ -54,7 +54,9 @@ impl<N: Node> Worker<N> {
             return !caller.reads_copies;
         }
         flags.contains(Flags::WRITE)
-            || self.declared_flags(command).is_some_and(|it| !it.contains(FunctionFlags::NO_WRITES))
+            || self
+                .declared_flags(command)
+                .is_some_and(|declared| !declared.contains(FunctionFlags::NO_WRITES))
     }
 
     /// Answers a client that was blocked when this node became a replica, as soon as the new

@@ -36,7 +36,9 @@ fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
         _ if databases > 1 => return None,
         _ => match command.spec.other_database {
             OtherDatabase::OfKey => "ERR MOVE is not allowed in cluster mode",
-            OtherDatabase::OfSecondKey if command.other_database().is_some_and(|it| it != 0) => {
+            OtherDatabase::OfSecondKey
+                if command.other_database().is_some_and(|other| other != 0) =>
+            {
                 "ERR Copying to another database is not allowed in cluster mode"
             }
             _ => return None,
@@ -70,14 +72,16 @@ impl<N: Node> Worker<N> {
     #[cold]
     pub(crate) fn check_queued(&mut self, command: &Command, caller: Caller) -> Result<(), Error> {
         self.check_slots(std::iter::once(*command), caller)?;
-        let is_open = |slot| self.slot_map().is_some_and(|it| it.is_open(slot));
+        let is_open = |slot| self.slot_map().is_some_and(|map| map.is_open(slot));
         if self.settings().databases > 1 || !command.keys().next().map(slot_of).is_some_and(is_open)
         {
             return Ok(());
         }
         // If another worker holds the stripe's lock, the check is left to EXEC.
         let worker = self.lock_keys(&self.stripes_of(command), || command.keys());
-        worker.map_or(Ok(()), |it| it.admit_all(std::iter::once(*command), 0, caller).map(drop))
+        worker.map_or(Ok(()), |worker| {
+            worker.admit_all(std::iter::once(*command), 0, caller).map(drop)
+        })
     }
 
     /// Checks that all keys of `commands`, which run atomically, are in one slot that this node

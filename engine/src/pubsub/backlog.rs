@@ -69,7 +69,9 @@ impl<N: Node> Worker<N> {
         command: &Command,
     ) -> Option<Flow> {
         let reports_misses = self.keyspace().settings.notify.contains(EventClasses::KEY_MISS);
-        let raises = |it: &Command| self.may_write(it) || reports_misses && it.spec.uses_data();
+        let raises = |command: &Command| {
+            self.may_write(command) || reports_misses && command.spec.uses_data()
+        };
         connection.session().runs_any(command, raises).then(|| self.wait_for_backlog(index))
     }
 

@@ -21,8 +21,13 @@ impl<N: Node> Worker<N> {
             return;
         }
         if self.server().workers() == 1 {
-            for it in publications {
-                self.deliver(it.version, it.kind, &it.channel, &it.message);
+            for publication in publications {
+                self.deliver(
+                    publication.version,
+                    publication.kind,
+                    &publication.channel,
+                    &publication.message,
+                );
             }
             return;
         }
@@ -58,10 +63,15 @@ impl<N: Node> Worker<N> {
         let (publications, has_more) = self.pubsub().directory.receive(self.server().id(), max);
         self.pubsub_mut().has_mail = has_more;
         let mut bytes = 0;
-        for it in publications {
-            self.deliver(it.version, it.kind, &it.channel, &it.message);
-            if it.note_delivered() {
-                bytes += it.bytes();
+        for publication in publications {
+            self.deliver(
+                publication.version,
+                publication.kind,
+                &publication.channel,
+                &publication.message,
+            );
+            if publication.note_delivered() {
+                bytes += publication.bytes();
             }
         }
         if bytes > 0 {

@@ -31,7 +31,7 @@ impl Scripts {
     /// Returns the index of an interpreter that no script is using.
     #[inline]
     pub(super) fn free_index(&mut self) -> usize {
-        self.all.iter().position(|it| !it.is_taken()).unwrap_or_else(|| {
+        self.all.iter().position(|compiled| !compiled.is_taken()).unwrap_or_else(|| {
             self.all.push(Compiled::default());
             self.all.len() - 1
         })
@@ -51,7 +51,7 @@ impl Scripts {
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.all.len() >= SUSPENDED_MAX
-            && self.all.iter().filter(|it| it.is_taken()).count() >= SUSPENDED_MAX
+            && self.all.iter().filter(|compiled| compiled.is_taken()).count() >= SUSPENDED_MAX
     }
 
     #[inline]
@@ -59,13 +59,13 @@ impl Scripts {
         match &self.all[..] {
             [] => 0,
             [only] => only.bytes,
-            all => all.iter().map(|it| it.bytes).sum(),
+            all => all.iter().map(|compiled| compiled.bytes).sum(),
         }
     }
 
     /// Frees this worker's compiled copies of a script that the node's script cache has evicted.
     pub fn forget(&mut self, digest: &Digest) {
-        self.all.iter_mut().for_each(|it| it.forget(digest));
+        self.all.iter_mut().for_each(|compiled| compiled.forget(digest));
     }
 
     pub fn forget_all(&mut self) {
@@ -75,7 +75,7 @@ impl Scripts {
     /// Frees an interpreter that was added for a concurrent script.
     pub(crate) fn trim(&mut self) {
         if self.all.len() > 1 {
-            self.all.pop_if(|it| !it.is_taken());
+            self.all.pop_if(|compiled| !compiled.is_taken());
         }
     }
 }
@@ -187,8 +187,10 @@ impl Compiled {
 impl<N: Node> Worker<N> {
     /// Checks that a script compiles, and returns the compile error if not.
     pub fn check_script(&mut self, source: &Source) -> Result<(), Error> {
-        self.with_any_machine(|machine| machine.compile(source.code()).map(|it| machine.forget(it)))
-            .map_err(not_compiled)
+        self.with_any_machine(|machine| {
+            machine.compile(source.code()).map(|function| machine.forget(function))
+        })
+        .map_err(not_compiled)
     }
 
     /// Validates a function library that a client has sent, by running its code with a timeout.

@@ -235,7 +235,8 @@ impl<N: Node> ScriptHost<'_, N> {
         }
         if !holds_node {
             let stripes = worker.stripes_of(command);
-            let locked = worker.add_keys(&stripes, command.keys(), self.narrowed.map(|it| it.id()));
+            let locked =
+                worker.add_keys(&stripes, command.keys(), self.narrowed.map(|own| own.id()));
             match locked {
                 // The stripes' holders never wait, so spinning is brief. A script that has just begun is
                 // cheaper to roll back than to suspend.
@@ -268,7 +269,7 @@ impl<N: Node> ScriptHost<'_, N> {
             // Even a missing key can reveal the time, if it has expired after one of the others.
             let has_time = |name| {
                 let key = keyspace.hasher.key(name);
-                keyspace.databases.iter().any(|it| it.get(&key).is_some_and(has_times))
+                keyspace.databases.iter().any(|database| database.get(&key).is_some_and(has_times))
             };
             if self.progress.has_written
                 || self.progress.has_timed_keys
@@ -376,7 +377,8 @@ impl<N: Node> ScriptHost<'_, N> {
                 worker.check_tier_disk()?;
             }
             let allowed = N::check_restrictions(worker, caller, spec, std::iter::empty());
-            let is_loading = allowed.as_ref().is_err_and(|it| it.kind() == ErrorKind::Loading);
+            let is_loading =
+                allowed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Loading);
             let has_waited = progress.running.is_some() || progress.admission.is_some();
             let allowed = match &progress.admission {
                 Some(admission) if admission.writes.is_ok() => Ok(()),
@@ -455,7 +457,11 @@ impl<N: Node> ScriptHost<'_, N> {
         let mut failed = false;
         match command.spec.handler {
             Handler::Keys(handler) => {
-                if progress.undo.as_mut().is_some_and(|it| !it.prepare(worker, command, context)) {
+                if progress
+                    .undo
+                    .as_mut()
+                    .is_some_and(|undo| !undo.prepare(worker, command, context))
+                {
                     if progress.uses_copied_library {
                         return Err(NotRun::NotExclusive);
                     }
@@ -521,7 +527,7 @@ impl<N: Node> ScriptHost<'_, N> {
             return status;
         }
         if (self.progress.has_late_keys || self.progress.reads_copies)
-            && found.is_some_and(|it| it.spec.flags.contains(Flags::WRITE))
+            && found.is_some_and(|command| command.spec.flags.contains(Flags::WRITE))
         {
             return self.ask_for_all_stripes();
         }
@@ -628,8 +634,9 @@ impl<N: Node> Host for ScriptHost<'_, N> {
     fn allows(&self, args: &Args) -> Option<bool> {
         let (server, database) = (self.worker.server(), self.progress.context.database);
         let meant = server.settings().resolve_rename(args);
-        let command =
-            meant.command(ProcessRole::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
+        let command = meant
+            .command(ProcessRole::OfData, *args)
+            .filter(|command| command.spec.takes(args.len()))?;
         let user = self.progress.user.as_ref();
         Some(user.is_none_or(|user| server.check_permissions(user, &command, database).is_ok()))
     }

@@ -220,7 +220,7 @@ mod tests {
         let both = |a, b| vec![library("a", a).unwrap(), library("b", b).unwrap()];
         let all = Functions::default().with(both(&["f", "g"], &["h"]), LibraryPolicy::Append);
         let all = all.unwrap().with(both(&["H"], &["f"]), LibraryPolicy::Replace).unwrap();
-        let owners = ["f", "g", "h"].map(|key| all.library_with(key).map(|it| &it.name[..]));
+        let owners = ["f", "g", "h"].map(|key| all.library_with(key).map(|owner| &owner.name[..]));
         assert_eq!(owners, [Some("b"), None, Some("a")]);
         assert!(all.with(both(&["f"], &["f"]), LibraryPolicy::Replace).is_err());
     }

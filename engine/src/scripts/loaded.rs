@@ -81,8 +81,8 @@ impl LoadedLibraries {
         self.drop_deleted_if_due(interpreter, version, all);
         let key = name.to_ascii_lowercase();
         match self.functions.get_mut(&key) {
-            Some(it) if it.version == version || all.contains(&it.library) => {
-                it.version = version;
+            Some(loaded) if loaded.version == version || all.contains(&loaded.library) => {
+                loaded.version = version;
             }
             _ => self.load_library(interpreter, all.library_with(&key)?, version)?,
         }
@@ -142,7 +142,9 @@ impl LoadedLibraries {
             changes as usize * FUNCTIONS_PER_CHANGE >= loaded || 2 * all.function_count() < loaded;
         if changes > 0 && is_due {
             self.swept_version = version;
-            for (_, deleted) in self.functions.extract_if(|_, it| !all.contains(&it.library)) {
+            for (_, deleted) in
+                self.functions.extract_if(|_, function| !all.contains(&function.library))
+            {
                 deleted.forget(interpreter);
             }
         }
@@ -301,7 +303,7 @@ mod tests {
         let mut call = |version, all: &Functions, name| {
             let is_found = loaded.function(&mut interpreter, version, all, name).is_some();
             let mut libraries: Vec<_> =
-                loaded.functions.values().map(|it| it.library.name.clone()).collect();
+                loaded.functions.values().map(|function| function.library.name.clone()).collect();
             libraries.sort();
             (is_found, libraries.join(" "))
         };

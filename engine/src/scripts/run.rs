@@ -386,7 +386,8 @@ fn step<N: Node>(unit: &mut Unit<N>, run: &mut ScriptRun, command: &Command) -> 
         progress.undo = None;
     }
     let worker = &unit.client.worker;
-    let outcome = unit.record(&mut worker.borrow_mut(), |it, keys| it.step(run, command, keys));
+    let outcome =
+        unit.record(&mut worker.borrow_mut(), |worker, keys| worker.step(run, command, keys));
     if !run.stays_within_keys() {
         // A script that cannot restart would soon have to wait for all stripes again.
         run.progress.other_keys = None;

@@ -196,7 +196,9 @@ impl<N: Node> Worker<N> {
                 let hashes = command.keys().map(|key| self.keyspace().hasher.hash(key));
                 match locks.is_any_locked(&stripes, hashes) || self.is_kept_for_blocked(&stripes) {
                     true => stripes,
-                    false => Some(stripes.without(&locks.shared())).filter(|it| !it.is_empty())?,
+                    false => {
+                        Some(stripes.without(&locks.shared())).filter(|rest| !rest.is_empty())?
+                    }
                 }
             }
             _ => all_stripes(),

@@ -335,11 +335,13 @@ impl<N: Node> Worker<N> {
         reads_only: bool,
     ) -> Result<bool, Error> {
         let Request { context, admission, out_of_memory, .. } = *request;
-        if self.is_clustered() && flags.is_some_and(|it| it.contains(FunctionFlags::NO_CLUSTER)) {
+        if self.is_clustered()
+            && flags.is_some_and(|flags| flags.contains(FunctionFlags::NO_CLUSTER))
+        {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
         // A script without flags is checked again when it first writes.
-        if admission.is_none_or(|it| it.writes.is_err()) {
+        if admission.is_none_or(|admission| admission.writes.is_err()) {
             let flags = flags.unwrap_or(FunctionFlags::NO_WRITES);
             N::check_restrictions_of_script(self, flags, context.caller)?;
         }

@@ -204,8 +204,11 @@ async fn read<N: Node>(
     ahead.done().await;
     reads.done().await;
     let waiting = reservation.as_ref().map(|_| shared.read_budget().waiting.clone());
-    let started =
-        worker.borrow_mut().server_mut().connection(index).map(|it| it.started_commands());
+    let started = worker
+        .borrow_mut()
+        .server_mut()
+        .connection(index)
+        .map(|connection| connection.started_commands());
     let unit = match purpose {
         ReadsFor::Unit => started.map(|started| started + 1),
         ReadsFor::Command => None,

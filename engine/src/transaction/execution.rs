@@ -177,11 +177,11 @@ impl Execution {
             && command.args.is(1, "no");
         let earlier = self.commands().take(self.next - 1);
         // A script may have published, or changed its library's variables.
-        let is_repeatable = |it: Command| {
-            Progress::after(it.spec) == Progress::Repeatable
-                && !matches!(it.spec.handler, Handler::Script(_))
+        let is_repeatable = |command: Command| {
+            Progress::after(command.spec) == Progress::Repeatable
+                && !matches!(command.spec.handler, Handler::Script(_))
         };
-        let uses_data = |it: Command| it.spec.uses_data();
+        let uses_data = |command: Command| command.spec.uses_data();
         let starts_again = is_promotion
             && progress != Progress::Written
             && self.watched.is_empty()

@@ -120,7 +120,8 @@ pub fn exec<N: Node>(
     execution.allow_inline_scripts();
     let started = locked.server().clock().timed_since();
     let mut effects = Effects::default();
-    let step = locked.record(&mut effects, |it| execution.run(it, index, connection, started));
+    let step =
+        locked.record(&mut effects, |worker| execution.run(worker, index, connection, started));
     if step != Step::Done {
         let keys = execution.key_set(&locked);
         let locks = Locks::keep(locked, keys, command.spec.name);
@@ -198,7 +199,8 @@ fn start_with_all<N: Node>(
     let stripes = if needs_no_locks { NumberSet::default() } else { all_stripes() };
     let mut execution = Execution::new(worker, connection, exec, transaction, contents);
     spawn(worker, index, connection, exec, Ticks::now(), async move |mut client| {
-        let may_write = |worker: &Worker<N>| execution.commands().any(|it| worker.may_write(&it));
+        let may_write =
+            |worker: &Worker<N>| execution.commands().any(|command| worker.may_write(&command));
         let locked = match client.enter_late_if(stripes, may_write).await {
             Ok(locked) => locked,
             Err(error) => {
@@ -338,7 +340,7 @@ async fn finish<N: Node>(mut unit: Unit<N>, mut execution: Execution, mut step: 
     unit.commit();
     // A replica may have admitted the transaction and then become a candidate, so that ROLE has
     // passed stale data off as a primary's.
-    if execution.commands().any(|it| it.spec.uses_data()) {
+    if execution.commands().any(|command| command.spec.uses_data()) {
         client.doubt_if_unelected();
     }
     match client.uncommitted_error() {
