@@ -112,7 +112,8 @@ impl<N: Node> Worker<N> {
     #[inline(never)]
     fn publish_pending(&mut self) {
         N::on_propagated(self);
-        let (log, propagated) = (&self.shared().log, &self.keyspace().propagated);
+        let log = &self.shared().log;
+        let propagated = &self.keyspace().propagated;
         let bytes = propagated.bytes_len();
         if bytes >= LONG_BYTES_MIN {
             // The log has pages of its own, and cannot reuse those of the command's input.

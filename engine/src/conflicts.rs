@@ -94,7 +94,7 @@ impl Conflict {
     /// unit must unlock now, returns the keys to copy first.
     pub fn handle_report(&mut self, is_overdue: bool) -> Option<OwnedArgs> {
         let is_repeatable = self.progress == Progress::Repeatable;
-        if let Some(keys) = self.keys.take_if(|_| is_repeatable) {
+        if is_repeatable && let Some(keys) = self.keys.take() {
             return Some(keys);
         }
         self.is_interrupted |= is_overdue && self.progress != Progress::Written;

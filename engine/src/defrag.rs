@@ -309,7 +309,8 @@ mod tests {
 
     #[test]
     fn ineffective_passes_back_off_until_fragmentation_changes() {
-        let (mut schedule, mut starts) = (DefragSchedule::default(), Vec::new());
+        let mut schedule = DefragSchedule::default();
+        let mut starts = Vec::new();
         for second in 0..100 {
             let wasted_bytes = if second < 98 { 1000 } else { 2000 };
             if schedule.request(5, wasted_bytes, second * 1000) {

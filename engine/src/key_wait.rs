@@ -415,7 +415,8 @@ impl<N: Node> Worker<N> {
             let user =
                 connection.and_then(|connection| connection.session().restricted_user().cloned());
             let Some(user) = user else { return Ok(()) };
-            let (sender, place) = (Sender::Client(context.client), access::Context::TopLevel);
+            let sender = Sender::Client(context.client);
+            let place = access::Context::TopLevel;
             let allowed = server.enforce(sender, &user, &command, context.database, place);
             allowed.inspect_err(|error| {
                 server.command_stats_mut().rejected(command.spec);
@@ -429,7 +430,8 @@ impl<N: Node> Worker<N> {
         &mut self,
         check: impl Fn(&mut Worker<N>, Command, Context) -> Result<(), Error>,
     ) {
-        let (mut waiting, home) = (self.shared().key_waits.all(), self.server().id());
+        let mut waiting = self.shared().key_waits.all();
+        let home = self.server().id();
         waiting.retain(|blocked| blocked.home == home);
         for blocked in waiting {
             let refused = check(self, blocked.command.get(), blocked.context);

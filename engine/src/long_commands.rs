@@ -323,7 +323,9 @@ fn execute(
     protocol: Protocol,
     parts: Option<(mpsc::Sender<Part>, usize)>,
 ) -> Finished {
-    let (started, waited_ns, sent_bytes) = (Ticks::now(), Cell::new(0), Cell::new(0));
+    let started = Ticks::now();
+    let waited_ns = Cell::new(0);
+    let sent_bytes = Cell::new(0);
     let bytes_before = background_thread_bytes();
     let mut reply = Vec::new();
     let (outcome, growth) = limit.apply(|| match parts {

@@ -274,7 +274,8 @@ impl<N: Node> Worker<N> {
             self.cron_mut().owes_eviction |= is_postponed;
             return is_postponed;
         }
-        let (started_us, slice_us) = (monotonic_us(), self.settings().eviction_slice_us);
+        let started_us = monotonic_us();
+        let slice_us = self.settings().eviction_slice_us;
         let key_bytes = thread_dataset_bytes();
         let mut steps = 0;
         let may_write = loop {

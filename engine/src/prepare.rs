@@ -97,7 +97,8 @@ impl<N: Node> Worker<N> {
     ) {
         let count = batch.len();
         let database = &self.keyspace().databases[database];
-        let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
+        let bytes = database.prefetch_bytes();
+        let epoch_guard = database.epoch_guard();
         // A prefetch needs only the slot and hash, not the key's bytes.
         let bucket_of = |one: &Prepared| match one.first_key {
             0 => HomeBucket::NONE,

@@ -39,9 +39,11 @@ impl<N: Node> Worker<N> {
         if !caches {
             return;
         }
-        match first.filter(|_| command.spec.only_key().is_some()) {
-            Some(key) => self.keyspace_mut().tracking.remember(&key, id),
-            None => command.keys().for_each(|name| {
+        match first {
+            Some(key) if command.spec.only_key().is_some() => {
+                self.keyspace_mut().tracking.remember(&key, id)
+            }
+            _ => command.keys().for_each(|name| {
                 let key = self.keyspace().hasher.key(name);
                 self.keyspace_mut().tracking.remember(&key, id)
             }),

@@ -114,7 +114,10 @@ impl<N: Node> UnitState<N> {
         }
         let names = self.conflict.borrow_mut().handle_report(is_overdue);
         let Some(names) = names else { return };
-        let Some(held) = self.locks.borrow_mut().take_if(|_| !self.is_lending.get()) else {
+        if self.is_lending.get() {
+            return;
+        }
+        let Some(held) = self.locks.borrow_mut().take() else {
             return;
         };
         let copy = |worker: &mut Worker<N>| {

@@ -69,7 +69,8 @@ impl<N: Node> Worker<N> {
         settings: Settings,
         node: N,
     ) -> Self {
-        let (id, workers) = (server.id(), server.workers());
+        let id = server.id();
+        let workers = server.workers();
         set_cost_limit(server.settings().long_command_ns);
         let hasher = Hasher::new(shared.hash_seeds);
         let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;

@@ -176,7 +176,8 @@ impl ParkedStripes {
     fn new(keyspace: &Keyspace, stripes: NumberSet, changes: KeyChanges) -> ParkedStripes {
         let node = Arc::clone(keyspace.lock_set().reservations());
         let abandoned = Arc::clone(&keyspace.abandoned);
-        let (in_use, changes) = (Mutex::default(), Mutex::new(changes));
+        let in_use = Mutex::default();
+        let changes = Mutex::new(changes);
         ParkedStripes(Arc::new(Parked { stripes, in_use, changes, node, abandoned }))
     }
 

@@ -199,7 +199,10 @@ impl<N: Node> Worker<N> {
         }
         let caller = connection.session().caller;
         let queued = connection.session().queued_for(spec);
-        let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
+        let mut busy = self.busy_with_script(command);
+        if caller.is_primary {
+            busy = None;
+        }
         if busy.is_some() && connection.session().is_sentinel() {
             self.note_busy_for_sentinels();
         }

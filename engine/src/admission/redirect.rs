@@ -93,7 +93,10 @@ impl<N: Node> Worker<N> {
     }
 
     fn redirection(&self) -> Option<Error> {
-        let (host, port) = N::primary_address(self).filter(|_| self.redirects())?;
+        let (host, port) = N::primary_address(self)?;
+        if !self.redirects() {
+            return None;
+        }
         Some(Error::text(format!("REDIRECT {host}:{port}")))
     }
 }

@@ -148,7 +148,9 @@ impl<N: Node> Worker<N> {
         }
         let now = self.server().now().wall_ms;
         let mut first: Option<&[u8]> = None;
-        let (mut here, mut missing, mut several) = (false, None, false);
+        let mut here = false;
+        let mut missing = None;
+        let mut several = false;
         for command in commands {
             if matches!(command.spec.handler, Handler::Session(SessionCommand::Select)) {
                 database = self.database_named(command.args.at(1)).unwrap_or(database);

@@ -189,7 +189,8 @@ enum NotRun {
 impl<N: Node> ScriptHost<'_, N> {
     /// Whether `command` needs nothing but the script's declared keys.
     fn stays_within_keys(&mut self, command: &Command) -> bool {
-        let (keys, last) = (self.keys, &mut self.progress.last_key);
+        let keys = self.keys;
+        let last = &mut self.progress.last_key;
         // Scripts with many keys mostly use them in order.
         let mut is_declared = |name: &[u8]| {
             let found = (*last..keys.len()).chain(0..*last).find(|at| keys.at(*at) == name);
@@ -346,7 +347,8 @@ impl<N: Node> ScriptHost<'_, N> {
         {
             return Err(Error::new("ERR This Redis command is not allowed from script"));
         }
-        let (worker, progress) = (&mut *self.worker, &mut *self.progress);
+        let worker = &mut *self.worker;
+        let progress = &mut *self.progress;
         if let Some(user) = &progress.user
             && let Err(denial) =
                 worker.server().check_permissions(user, &command, progress.context.database)
@@ -452,7 +454,8 @@ impl<N: Node> ScriptHost<'_, N> {
         reply: &mut Vec<u8>,
     ) -> Result<(), NotRun> {
         let args = &command.args;
-        let (worker, progress) = (&mut *self.worker, &mut *self.progress);
+        let worker = &mut *self.worker;
+        let progress = &mut *self.progress;
         let context = Context { protocol, ..progress.context }.for_script();
         let mut failed = false;
         match command.spec.handler {
@@ -632,7 +635,8 @@ impl<N: Node> Host for ScriptHost<'_, N> {
     }
 
     fn allows(&self, args: &Args) -> Option<bool> {
-        let (server, database) = (self.worker.server(), self.progress.context.database);
+        let server = self.worker.server();
+        let database = self.progress.context.database;
         let meant = server.settings().resolve_rename(args);
         let command = meant
             .command(ProcessRole::OfData, *args)

@@ -137,7 +137,8 @@ impl LoadedLibraries {
         all: &Functions,
     ) {
         const FUNCTIONS_PER_CHANGE: usize = 64;
-        let (changes, loaded) = (version.abs_diff(self.swept_version), self.functions.len());
+        let changes = version.abs_diff(self.swept_version);
+        let loaded = self.functions.len();
         let is_due =
             changes as usize * FUNCTIONS_PER_CHANGE >= loaded || 2 * all.function_count() < loaded;
         if changes > 0 && is_due {
@@ -222,8 +223,8 @@ fn load(
 ) -> Result<Vec<(FunctionInfo, Reference)>, SourceError> {
     let registered = machine.load_library(code, &mut loading).map_err(SourceError::Invalid)?;
     let split = |one: ringfort_script::RegisteredFunction| {
-        let (name, description, flags) = (one.name, one.description, one.flags);
-        (FunctionInfo { name, description, flags }, one.function)
+        let info = FunctionInfo { name: one.name, description: one.description, flags: one.flags };
+        (info, one.function)
     };
     Ok(registered.into_iter().map(split).collect())
 }
@@ -292,8 +293,8 @@ mod tests {
     /// Regression: a call after FUNCTION LOAD must not take time for each of the other libraries.
     #[test]
     fn libraries_are_loaded_when_called_and_dropped_when_deleted() {
-        let (mut interpreter, mut loaded) =
-            (Interpreter::new(reported_version::text()), LoadedLibraries::default());
+        let mut interpreter = Interpreter::new(reported_version::text());
+        let mut loaded = LoadedLibraries::default();
         let with = |all: &Functions, library: &str, function: &str, policy| {
             let source = format!(
                 "#!lua name={library}\nredis.register_function('{function}', function() end)"

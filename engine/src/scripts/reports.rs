@@ -180,7 +180,8 @@ impl<N: Node> Worker<N> {
                 Report::Error(text) => server.command_stats_mut().error(&text),
                 Report::Denied { command, database } => {
                     let Some(user) = &script.user else { continue };
-                    let (sender, context) = (Sender::Client(client), access::Context::Script);
+                    let sender = Sender::Client(client);
+                    let context = access::Context::Script;
                     // The check is repeated for its entry in ACL LOG. The script has had the error.
                     let _ = server.enforce(sender, user, &command.get(), database, context);
                     script.was_denied = true;

@@ -471,10 +471,14 @@ impl<N: Node> Worker<N> {
             self.close_on_output_limit(context);
         }
         let error = outcome.reply.strip_prefix(b"-").and_then(|text| text.strip_suffix(b"\r\n"));
-        if let Some(text) = error.filter(|_| !outcome.is_counted) {
+        if let Some(text) = error
+            && !outcome.is_counted
+        {
             self.server_mut().command_stats_mut().error(text);
         }
-        if let Some(text) = error.filter(|_| context.caller.is_primary) {
+        if let Some(text) = error
+            && context.caller.is_primary
+        {
             self.note_primary_error(command.spec, &Error::text(String::from_utf8_lossy(text)));
         }
         self.server_mut().clock_mut().time_since(run.started);
