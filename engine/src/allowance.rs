@@ -21,7 +21,9 @@ const CLIENT_GROWTH_BYTES_MAX: usize = 64 << 10;
 
 /// Returns the most that a worker adds, removes or logs between two sums.
 fn bytes_max(workers: usize) -> isize {
-    (4 << 10) + 512 * workers as isize
+    const BASE_BYTES: isize = 4 << 10;
+    const BYTES_PER_WORKER: isize = 512;
+    BASE_BYTES + BYTES_PER_WORKER * workers as isize
 }
 
 /// The node's memory relative to `maxmemory`, as of the last sum on any worker.

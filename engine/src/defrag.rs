@@ -43,6 +43,10 @@ const URGENT_SLICE_US_MAX: u64 = 20_000;
 
 /// A worker that evicts checks the heap this often, because the periodic check may be too late.
 const CHECK_MS: u64 = 10;
+/// The waste counts as changed if it differs from that before the last pass by more than this fraction.
+const CHANGE_FRACTION: usize = 10;
+/// An urgent pass is repeated if it has moved more than one allocation for this many that it has left in place.
+const MISSES_PER_HIT: u64 = 16;
 
 #[derive(Debug, Default)]
 pub struct DefragSchedule {
@@ -92,7 +96,10 @@ impl DefragSchedule {
         }
         let (waited_ms, pause_ms) = match self.last {
             None => (0, PAUSE_MS_MIN),
-            Some(last) if wasted_bytes.abs_diff(last.wasted_bytes) > last.wasted_bytes / 10 => {
+            Some(last)
+                if wasted_bytes.abs_diff(last.wasted_bytes)
+                    > last.wasted_bytes / CHANGE_FRACTION =>
+            {
                 (PAUSE_MS_MIN, PAUSE_MS_MIN)
             }
             Some(last) => (last.pause_ms, (2 * last.pause_ms).min(PAUSE_MS_MAX)),
@@ -204,7 +211,7 @@ impl<N: Node> Worker<N> {
         let is_purged = ringfort_server::memory::purge_for(URGENT_SLICE_US_MAX);
         let after = self.keyspace().stats.defrag;
         let moved = after.hits.saturating_sub(before.hits);
-        if !is_purged || moved > after.misses.saturating_sub(before.misses) / 16 {
+        if !is_purged || moved > after.misses.saturating_sub(before.misses) / MISSES_PER_HIT {
             return self.defragment_if_due();
         }
         let wasted_bytes = ringfort_heap::usage().wasted_bytes();

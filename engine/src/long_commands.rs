@@ -41,6 +41,9 @@ const TOO_MANY_READERS: Error =
 /// The working memory of all jobs is limited to this fraction of `maxmemory`.
 const WORKING_SHARE: u64 = 8;
 
+/// A channel capacity that is never reached, and that the channel still accepts.
+const UNLIMITED_PARTS: usize = usize::MAX >> 4;
+
 static THREADS: SpareThreads = SpareThreads::new("ringfort-long");
 
 /// A job with the limit on what it adds.
@@ -240,7 +243,8 @@ async fn run<N: Node>(
     client: Option<Recipient<'_, N>>,
 ) -> Finished {
     let is_threaded = !is_simulated(worker).await;
-    let (sender, mut parts) = mpsc::channel(if is_threaded { 1 } else { usize::MAX >> 4 });
+    // Without a thread, nothing receives the parts until the job has ended, so all must fit.
+    let (sender, mut parts) = mpsc::channel(if is_threaded { 1 } else { UNLIMITED_PARTS });
     let part_bytes = worker.borrow().server().settings().reply_part_bytes();
     let sender = client.is_some().then_some((sender, part_bytes));
     let (done, finished) = oneshot::channel();
@@ -299,9 +303,10 @@ impl<N: Node> Recipient<'_, N> {
 
 /// Has another thread run `work`, which then frees the values that it has deleted.
 fn spawn(work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    const FREED_PER_STEP: usize = 1 << 20;
     let work = || {
         work();
-        while garbage::free_some(1 << 20) {}
+        while garbage::free_some(FREED_PER_STEP) {}
         epoch::collect();
     };
     THREADS.run(Box::new(work))

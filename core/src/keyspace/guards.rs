@@ -153,7 +153,14 @@ struct Parked {
 #[derive(Default)]
 pub(super) struct AbandonedStripes {
     has_any: AtomicBool,
-    stripes: Mutex<(NumberSet, KeyChanges)>,
+    pending: Mutex<Abandoned>,
+}
+
+#[derive(Default)]
+struct Abandoned {
+    stripes: NumberSet,
+    /// The unpublished changes in those stripes.
+    changes: KeyChanges,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -212,9 +219,9 @@ impl ParkedStripes {
 impl Drop for Parked {
     fn drop(&mut self) {
         if !self.stripes.is_empty() {
-            let mut abandoned = lock(&self.abandoned.stripes);
-            abandoned.0 = abandoned.0.union(self.stripes);
-            abandoned.1.append(std::mem::take(&mut lock(&self.changes)));
+            let mut abandoned = lock(&self.abandoned.pending);
+            abandoned.stripes = abandoned.stripes.union(self.stripes);
+            abandoned.changes.append(std::mem::take(&mut lock(&self.changes)));
             self.abandoned.has_any.store(true, Relaxed);
         }
     }
@@ -228,9 +235,9 @@ impl Keyspace {
 
     /// Returns the stripes that tasks have dropped without unlocking them.
     pub fn take_abandoned(&mut self) -> ParkedStripes {
-        let mut abandoned = lock(&self.abandoned.stripes);
+        let mut abandoned = lock(&self.abandoned.pending);
         self.abandoned.has_any.store(false, Relaxed);
-        let (stripes, changes) = std::mem::take(&mut *abandoned);
+        let Abandoned { stripes, changes } = std::mem::take(&mut *abandoned);
         ParkedStripes::new(self, stripes, changes)
     }
 }

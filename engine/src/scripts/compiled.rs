@@ -45,7 +45,7 @@ impl Scripts {
     /// Returns the source of a script that interpreter `index` has compiled.
     #[inline]
     pub(super) fn source(&self, index: usize, digest: &Digest) -> Option<&Source> {
-        self.all[index].script(digest).map(|(source, _)| &**source)
+        self.all[index].script(digest).map(|script| &*script.source)
     }
 
     #[inline]
@@ -88,13 +88,18 @@ pub(super) struct Compiled {
     /// script is compiled.
     machine: Option<Interpreter>,
     has_machine: bool,
-    scripts: HashMap<Digest, (Arc<Source>, Reference)>,
+    scripts: HashMap<Digest, CompiledScript>,
     /// The total source size in bytes of the Lua scripts that this worker has compiled.
     text_bytes: usize,
     /// The stateless function libraries.
     libraries: LoadedLibraries,
     /// Compiled Lua functions to free once the running script returns the interpreter.
     gone: Vec<Reference>,
+}
+
+pub(super) struct CompiledScript {
+    source: Arc<Source>,
+    pub function: Reference,
 }
 
 /// The maximum total source size of the scripts that one worker keeps compiled. Beyond it, all are
@@ -134,7 +139,7 @@ impl Compiled {
         }
     }
 
-    pub fn script(&self, digest: &Digest) -> Option<&(Arc<Source>, Reference)> {
+    pub fn script(&self, digest: &Digest) -> Option<&CompiledScript> {
         self.scripts.get(digest)
     }
 
@@ -148,12 +153,12 @@ impl Compiled {
         }
         let function = self.machine().compile(source.code()).map_err(not_compiled)?;
         self.text_bytes += source.text.len();
-        self.scripts.insert(digest, (source, function));
+        self.scripts.insert(digest, CompiledScript { source, function });
         Ok(())
     }
 
     fn forget(&mut self, digest: &Digest) {
-        if let Some((source, function)) = self.scripts.remove(digest) {
+        if let Some(CompiledScript { source, function }) = self.scripts.remove(digest) {
             self.text_bytes -= source.text.len();
             self.forget_function(function);
         }
@@ -161,7 +166,7 @@ impl Compiled {
 
     pub fn forget_all(&mut self) {
         self.text_bytes = 0;
-        for (_, (_, function)) in std::mem::take(&mut self.scripts) {
+        for (_, CompiledScript { function, .. }) in std::mem::take(&mut self.scripts) {
             self.forget_function(function);
         }
     }
@@ -231,9 +236,11 @@ mod tests {
         };
         let mut most_bytes = 0;
         for number in 0..10 {
-            most_bytes = compile(number, TEXT_BYTES_MAX / 2).1.max(most_bytes);
+            let (_, used_bytes) = compile(number, TEXT_BYTES_MAX / 2);
+            most_bytes = used_bytes.max(most_bytes);
         }
         assert!(most_bytes < 5 * TEXT_BYTES_MAX, "{most_bytes}");
-        assert_eq!(compile(10, 1).0, 2);
+        let (compiled_scripts, _) = compile(10, 1);
+        assert_eq!(compiled_scripts, 2);
     }
 }

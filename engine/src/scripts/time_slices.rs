@@ -98,6 +98,9 @@ pub enum SliceOutcome {
     Yielded,
 }
 
+/// The length of a SHA-1 digest as EVALSHA takes it.
+const DIGEST_HEX_DIGITS: usize = 40;
+
 const NO_FUNCTION: Error = Error::new("ERR Function not found");
 const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
 
@@ -126,7 +129,7 @@ impl<N: Node> Worker<N> {
         match which {
             ScriptCommand::Eval => ringfort_script::read_script(name).ok()?.flags,
             ScriptCommand::Evalsha => self.shared().scripts.get(&read_digest(name)?)?.flags,
-            ScriptCommand::Fcall => Some(self.functions().find(name)?.0.flags),
+            ScriptCommand::Fcall => self.functions().find(name).map(|(info, _)| info.flags),
         }
     }
 
@@ -138,7 +141,7 @@ impl<N: Node> Worker<N> {
         let index = self.scripts_mut().free_index();
         let args = &command.args;
         let started = Ticks::now();
-        if *which == ScriptCommand::Evalsha && args[1].len() != 40 {
+        if *which == ScriptCommand::Evalsha && args[1].len() != DIGEST_HEX_DIGITS {
             return Err(NO_SCRIPT);
         }
         // FCALL reports a missing function first.
@@ -209,7 +212,7 @@ impl<N: Node> Worker<N> {
                 let compiled = self.scripts_mut().at(index);
                 let mut machine = compiled.take_machine();
                 let script = found.and_then(|digest| compiled.script(&digest));
-                machine.begin(&script.expect("the script was compiled above").1, call);
+                machine.begin(&script.expect("the script was compiled above").function, call);
                 (machine, Home::Worker(index), None)
             }
         };

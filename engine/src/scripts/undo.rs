@@ -29,7 +29,12 @@ pub struct Undo {
     known: Option<HashMap<(usize, u64), usize>>,
     /// The numbers of propagated commands and of keyspace events before the script's first write or
     /// message. `None` until then.
-    first_write: Option<(usize, usize)>,
+    first_write: Option<EffectCounts>,
+}
+
+struct EffectCounts {
+    propagated: usize,
+    events: usize,
 }
 
 /// The previous state of a key.
@@ -102,7 +107,10 @@ impl Undo {
     /// Marks the point to which a rollback returns, unless that is known already.
     pub fn note_effect<N: Node>(&mut self, worker: &Worker<N>) {
         let keyspace = worker.keyspace();
-        self.first_write.get_or_insert((keyspace.propagated.len(), keyspace.events.list.len()));
+        self.first_write.get_or_insert(EffectCounts {
+            propagated: keyspace.propagated.len(),
+            events: keyspace.events.list.len(),
+        });
     }
 
     /// Saves the entries that a script's key command may change in the undo log. Call this before the
@@ -165,7 +173,7 @@ impl<N: Node> Worker<N> {
         let Some(undo) = progress.undo.take() else { return };
         progress.done = Progress::Repeatable;
         let keyspace = self.keyspace_mut();
-        if let Some((propagated, events)) = undo.first_write {
+        if let Some(EffectCounts { propagated, events }) = undo.first_write {
             keyspace.propagated.truncate(propagated);
             keyspace.events.list.truncate(events);
             keyspace.events.take_messages();

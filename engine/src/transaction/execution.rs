@@ -71,8 +71,8 @@ pub(super) struct Execution {
     pub lost: LostAttempts,
     /// The number of commands whose progress its unit knows.
     reported: usize,
-    /// The indexes of the commands that run after all others, and of the parts for their replies.
-    postponed: Vec<(usize, usize)>,
+    /// The commands that run after all others.
+    postponed: Vec<Postponed>,
     /// The reply before the last stop, in parts of a size that can be sent at once.
     parts: Vec<Vec<u8>>,
     /// How much the reply may still grow under the client's output limit. Once it has exceeded that,
@@ -80,6 +80,13 @@ pub(super) struct Execution {
     room_bytes: Option<usize>,
     /// `None` if there were no monitors when the transaction began.
     feed: Option<Box<MonitorFeed>>,
+}
+
+struct Postponed {
+    /// The command's index in the queue.
+    index: usize,
+    /// The index of the part that takes its reply.
+    part: usize,
 }
 
 /// The MONITOR output of a transaction, which is sent at its end.
@@ -213,7 +220,7 @@ impl Execution {
             )
             && !spec.uses_data();
         if precedes_data || follows_one {
-            self.postponed.push((self.next - 1, self.parts.len()));
+            self.postponed.push(Postponed { index: self.next - 1, part: self.parts.len() });
             // The second part takes the following replies.
             self.parts.extend([Vec::new(), Vec::new()]);
         }
@@ -223,7 +230,10 @@ impl Execution {
     /// Takes the postponed commands, each with the index of the part for its reply.
     pub fn take_postponed(&mut self) -> Vec<(OwnedCommand, usize)> {
         let postponed = std::mem::take(&mut self.postponed);
-        postponed.into_iter().map(|(index, part)| (self.queue[index].clone(), part)).collect()
+        postponed
+            .into_iter()
+            .map(|Postponed { index, part }| (self.queue[index].clone(), part))
+            .collect()
     }
 
     pub fn set_postponed_reply(&mut self, part: usize, reply: Vec<u8>) {
