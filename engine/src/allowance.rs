@@ -1,8 +1,9 @@
 //! Lets a worker write under `maxmemory` without adding up the memory of all workers each time.
 //!
-//! After each sum, the worker gets an **allowance**: its share of the room below the limit, up to a
-//! few kilobytes. In a full cache there is no room, so it evicts as much as it adds instead. Until
-//! the allowance ends, it reads only its own counters and the node's [`Fill`], which rarely changes.
+//! After each sum, the worker gets an **allowance**: an equal quota of the room below the limit, up
+//! to a few kilobytes. In a full cache there is no room, so it evicts as much as it adds instead.
+//! Until the allowance ends, it reads only its own counters and the node's [`Fill`], which rarely
+//! changes.
 //!
 //! An allowance grows with the number of workers, as the cost of a sum does. A single worker has
 //! none.
@@ -13,8 +14,8 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The writes that an allowance covers, per other worker.
 const WRITES_PER_WORKER: usize = 16;
 
-/// A node counts as full until each worker's share of the room is this large.
-const FULL_SHARE_BYTES: isize = 1 << 10;
+/// A node counts as full until each worker's quota of the room is this large.
+const FULL_QUOTA_BYTES: isize = 1 << 10;
 
 /// An allowance ends when the worker's clients have grown by this much, as by a large argument.
 const CLIENT_GROWTH_BYTES_MAX: usize = 64 << 10;
@@ -69,7 +70,7 @@ pub(crate) struct Allowance {
     /// The bytes of the worker's keys at the last sum.
     summed: isize,
     logged_bytes: isize,
-    share_bytes: isize,
+    quota_bytes: isize,
     bytes_max: isize,
     /// The memory of the worker's clients from which a write needs a new sum.
     client_bytes_max: usize,
@@ -86,8 +87,8 @@ impl Allowance {
         has_evicted: bool,
     ) {
         let bytes_max = bytes_max(workers);
-        let share_bytes = (room_bytes / workers as isize).min(bytes_max);
-        let is_full = share_bytes < FULL_SHARE_BYTES && (has_evicted || fill.get() == Fill::Full);
+        let quota_bytes = (room_bytes / workers as isize).min(bytes_max);
+        let is_full = quota_bytes < FULL_QUOTA_BYTES && (has_evicted || fill.get() == Fill::Full);
         fill.set(match is_full {
             _ if room_bytes < 0 => Fill::Over,
             true => Fill::Full,
@@ -97,7 +98,7 @@ impl Allowance {
         *self = Allowance {
             writes_left,
             summed: own,
-            share_bytes,
+            quota_bytes,
             bytes_max,
             logged_bytes: 0,
             ..*self
@@ -121,9 +122,9 @@ impl Allowance {
         let added_bytes = own - self.summed;
         let grown_bytes = added_bytes + self.logged_bytes;
         match fill.get() {
-            Fill::HasRoom => (grown_bytes <= self.share_bytes).then_some(0),
+            Fill::HasRoom => (grown_bytes <= self.quota_bytes).then_some(0),
             Fill::Full => (grown_bytes <= self.bytes_max)
-                .then_some((added_bytes - self.share_bytes).max(0) as usize),
+                .then_some((added_bytes - self.quota_bytes).max(0) as usize),
             Fill::Over => None,
         }
     }
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_uses_only_its_share_of_the_room() {
+    fn a_worker_uses_only_its_quota_of_the_room() {
         let fill = SharedFill::default();
         let mut allowance = renewed(&fill, 4, 4000, false);
         assert_eq!(allowance.spend(&fill, 1000), Some(0));

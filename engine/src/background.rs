@@ -34,7 +34,7 @@ pub fn step<W: KeyAccess, T>(
 }
 
 /// Queues for the stripes that the last steps of `work` have missed, if any, and calls `resume`
-/// with a loan of them.
+/// with a reference to them once they are locked.
 pub fn queue_for_missed_stripes<W: KeyAccess>(
     worker: &mut W,
     work: BackgroundWork,

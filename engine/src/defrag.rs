@@ -4,9 +4,9 @@
 //! Each worker decides independently, based on the state of the shared heap, and scans its own
 //! stripes.
 //!
-//! Writes of new sizes can scatter a full cache faster than a pass at its usual share compacts it.
-//! Near the resident size that the manual promises, passes are therefore **urgent**: they follow
-//! each other at once, and take most of the worker's time.
+//! Writes of new sizes can scatter a full cache faster than a pass at its usual CPU percentage
+//! compacts it. Near the resident size that the manual promises, passes are therefore **urgent**:
+//! they follow each other at once, and take most of the worker's time.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -24,8 +24,9 @@ use crate::worker::{Worker, WorkerHandle};
 /// microseconds.
 const STEP_WORK: usize = 200;
 
-/// The CPU share from which a time slice lasts all of `active-defrag-cycle-us`. A smaller share
-/// gets shorter slices instead of longer pauses, so that it does not show in clients' latency.
+/// The CPU percentage from which a time slice lasts all of `active-defrag-cycle-us`. A smaller
+/// percentage gets shorter slices instead of longer pauses, so that it does not show in clients'
+/// latency.
 const FULL_SLICE_PERCENT: u64 = 20;
 
 /// The minimum pause after a defragmentation pass. Freed pages need this long to return to the
@@ -34,7 +35,7 @@ const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 
 /// Passes are urgent when this fraction of `maxmemory`, plus the bytes, is wasted on top of it.
-const URGENT_SHARE: usize = 20;
+const URGENT_FRACTION: usize = 20;
 const URGENT_BYTES: usize = 4 << 20;
 
 /// An urgent slice takes this many times as long as the clients had before it, up to the maximum.
@@ -144,7 +145,7 @@ fn wanted_cpu_percent(
 
 /// `stuck_bytes` is the waste that passes cannot remove.
 fn is_urgent(maxmemory: usize, heap: Usage, stuck_bytes: usize) -> bool {
-    let allowed_bytes = maxmemory / URGENT_SHARE + URGENT_BYTES + stuck_bytes;
+    let allowed_bytes = maxmemory / URGENT_FRACTION + URGENT_BYTES + stuck_bytes;
     maxmemory > 0 && heap.resident_bytes > heap.allocated_bytes.max(maxmemory) + allowed_bytes
 }
 
@@ -223,7 +224,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Runs the defragmentation `pass` for one time slice. Returns the microseconds to sleep to
-    /// stay within its CPU share, or `None` if the pass has ended.
+    /// stay within its CPU percentage, or `None` if the pass has ended.
     fn defragment_slice(&mut self, pass: &mut DefragPass, rested_us: u64) -> Option<u64> {
         let percent = u64::from(self.defrag().cpu_percent());
         let mut slice_us = slice_us(&self.settings().defrag, percent);
@@ -280,13 +281,13 @@ mod tests {
     };
 
     #[test]
-    fn a_small_cpu_share_is_used_in_short_slices() {
+    fn a_small_cpu_percentage_is_used_in_short_slices() {
         let slices = [1, 2, 10, 25, 99].map(|percent| slice_us(&DEFAULTS, percent));
         assert_eq!(slices, [25, 50, 250, 500, 500]);
     }
 
     #[test]
-    fn cpu_share_grows_with_fragmentation() {
+    fn cpu_percentage_grows_with_fragmentation() {
         const MB: usize = 1 << 20;
         let percent = |allocated: usize, resident: usize, maxmemory: usize| {
             let heap = Usage { allocated_bytes: allocated * MB, resident_bytes: resident * MB };

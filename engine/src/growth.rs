@@ -9,7 +9,7 @@ use crate::tier::WorkerTier;
 use crate::worker::Worker;
 
 /// An index may exceed `maxmemory` by this fraction, because its size varies when it is built again.
-const REBUILD_SHARE: u64 = 16;
+const REBUILD_FRACTION: u64 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RoomToGrow {
@@ -50,7 +50,7 @@ impl<N: Node> Worker<N> {
             !is_restored && !is_exempt && self.tier().is_some_and(|tier| !tier.is_full());
         let limit_bytes = match spares_tier {
             true => maxmemory - self.margin_bytes() / 2,
-            false => maxmemory + maxmemory / REBUILD_SHARE,
+            false => maxmemory + maxmemory / REBUILD_FRACTION,
         };
         if ledger.counted_bytes() - ledger.bytes_of_readers() <= limit_bytes {
             return RoomToGrow::Free;

@@ -324,7 +324,7 @@ impl<N: Node> Worker<N> {
         let key = self.keyspace().hasher.key(name);
         let mut is_missing = false;
         for waiter in self.keyspace().followers.waiters_of(database, name) {
-            // A key that a served client creates again is touched, and so has another turn.
+            // A key that a served client creates again is touched, so its waiters are tried again.
             is_missing = is_missing || self.keyspace().databases[database].get(&key).is_none();
             if is_missing && !waiter.awaits_deletion() {
                 continue;

@@ -2,10 +2,10 @@
 //!
 //! A command locks the stripes of its keys and runs under their guard ([`Worker::lock`]). If a lock
 //! is not available after a short spin, the connection waits and the worker serves the next one;
-//! see [`LockQueue`]. If a suspended unit has locked other keys of a stripe, the command runs there as
-//! a guest ([`Worker::lock_keys`]). A task holds a [`TaskGuard`]: its stripes stay locked across
-//! awaits, and it can lend each stripe to its owner worker. Parking all stripes stops all key access
-//! on the node.
+//! see [`LockQueue`]. If a suspended unit has locked other keys of a stripe, the command only
+//! latches the stripe: it has exclusive access for as long as it runs ([`Worker::lock_keys`]). A
+//! task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it can give each worker
+//! access to those that the worker owns. Parking all stripes stops all key access on the node.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ impl<N: Node> LockHolder for Worker<N> {
 
     #[inline(always)]
     fn before_unlock(&mut self) {
-        // Another worker would block if it needed the visited stripes.
+        // Another worker would block if it needed the latched stripes.
         #[cfg(feature = "simulation")]
         if !self.keyspace().lock_set().holds_latch() {
             ringfort_net::simulation::preempt();
@@ -190,16 +190,17 @@ impl<N: Node> Worker<N> {
         // Never wait for a lock while holding another one: that could deadlock.
         self.unlock_kept();
         let priority = self.stripe_waits().priority;
-        let is_turn = |worker: &Self| worker.keyspace().lock_set().may_keep(stripes, priority);
+        let may_keep = |worker: &Self| worker.keyspace().lock_set().may_keep(stripes, priority);
         // A reservation can appear after the first check, so only the second is reliable. The first
         // avoids taking locks that would be released at once.
-        if !is_turn(self) {
+        if !may_keep(self) {
             return None;
         }
-        StripeGuard::try_lock(self, stripes).filter(|worker| is_turn(worker))
+        StripeGuard::try_lock(self, stripes).filter(|worker| may_keep(worker))
     }
 
-    /// Like [`Worker::lock`], but is a guest in the stripes in which only other `keys` are locked.
+    /// Like [`Worker::lock`], but latches the stripes in which suspended units have locked keys,
+    /// provided that none of those is among `keys`.
     #[inline]
     pub(crate) fn lock_keys<'k, I: Iterator<Item = &'k [u8]>>(
         &mut self,
@@ -337,9 +338,9 @@ impl<N: Node> Worker<N> {
         waits.queue.push(request, stripes, kind, locks, now_us);
     }
 
-    /// Removes the requests of tasks that have given up, whose reservations would delay others. Also
-    /// retries the others, because a release may have woken a worker that is too busy to pass its turn
-    /// on. Runs periodically.
+    /// Removes the requests of tasks that have given up, whose reservations would delay others.
+    /// Also retries the others, because a release may have woken a worker that is too busy to pass
+    /// the wake-up on. Runs periodically.
     pub(crate) fn review_lock_queue(&mut self) {
         let has_given_up =
             |request: &Request| matches!(request, Request::Task { grant, .. } if grant.is_closed());
@@ -406,7 +407,7 @@ impl<N: Node> Worker<N> {
     fn retry_locks(&mut self) {
         let (mut round, waiting) = self.stripe_waits_mut().queue.begin_round();
         for (request, mut place) in waiting {
-            // A connection with the same stripes may still run as a guest.
+            // A connection with the same stripes may still run, if its own keys are not locked.
             if matches!(request, Request::Task { .. }) && round.would_fail_too(&place) {
                 round.keep_untried(request, place);
                 continue;
@@ -654,7 +655,7 @@ impl TaskGuard {
         result
     }
 
-    /// Runs `job` on worker `to`, lending it the locked stripes that it owns.
+    /// Runs `job` on worker `to`, with access to the locked stripes that it owns.
     pub async fn on_worker<W: KeyAccess, T: Send + 'static>(
         &self,
         worker: &Handle<W>,
@@ -662,17 +663,17 @@ impl TaskGuard {
         job: impl FnOnce(&mut W) -> T + Send + 'static,
     ) -> T {
         let parked_ref = self.parked_ref();
-        on_worker(worker, to, move |worker| with_lent(worker, &parked_ref, job)).await
+        on_worker(worker, to, move |worker| with_own_stripes(worker, &parked_ref, job)).await
     }
 
-    /// Runs `job` on every worker, lending each the locked stripes that it owns.
+    /// Runs `job` on every worker, each with access to the locked stripes that it owns.
     pub async fn on_all_workers<W: KeyAccess, T: Send + 'static>(
         &self,
         worker: &Handle<W>,
         job: impl Fn(&mut W) -> T + Send + Clone + 'static,
     ) -> Vec<T> {
         let parked_ref = self.parked_ref();
-        on_all_workers(worker, move |worker| with_lent(worker, &parked_ref, &job)).await
+        on_all_workers(worker, move |worker| with_own_stripes(worker, &parked_ref, &job)).await
     }
 
     /// Commits a unit, and unlocks the stripes, which must be the guard's own.
@@ -695,7 +696,7 @@ impl TaskGuard {
 }
 
 /// Runs `work` on the stripes of `parked_ref` that `worker` owns.
-fn with_lent<W: KeyAccess, T>(
+fn with_own_stripes<W: KeyAccess, T>(
     worker: &mut W,
     parked_ref: &ParkedRef,
     work: impl FnOnce(&mut W) -> T,

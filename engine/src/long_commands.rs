@@ -1,8 +1,9 @@
 //! Runs the commands whose handlers have found them long ([`cost`](ringfort_commands::cost)), each
 //! as a [`Job`] on a thread of its own.
 //!
-//! - A **read** waits for its [turn](ringfort_server::compute), then shares its values under the lock,
-//!   and is ordered at that moment. Its reply is produced as the client reads it.
+//! - A **read** waits for a [permit](ringfort_server::compute), then takes copy-on-write copies of
+//!   its values under the lock, and is ordered at that moment. Its reply is produced as the client
+//!   reads it.
 //! - A **write** keeps its keys locked ([`Unit`]), and is ordered and logged when it ends. It ends
 //!   even if its client has gone.
 //! - In a transaction or script, the enclosing unit waits for the job.
@@ -39,7 +40,7 @@ const TOO_MANY_READERS: Error =
     Error::new("ERR Too many clients have stopped reading their long replies. Try again later");
 
 /// The working memory of all jobs is limited to this fraction of `maxmemory`.
-const WORKING_SHARE: u64 = 8;
+const WORKING_FRACTION: u64 = 8;
 
 /// A channel capacity that is never reached, and that the channel still accepts.
 const UNLIMITED_PARTS: usize = usize::MAX >> 4;
@@ -116,7 +117,7 @@ fn start_read<N: Node>(
 ) -> Flow {
     let Admitted { command, context, .. } = *admitted;
     let held = worker.server_mut().connections_mut().held_mut().take::<ReadPermit>(index);
-    let ReadPermit { turn, reader } = match held {
+    let ReadPermit { turn: compute_permit, reader } = match held {
         Some(permit) => *permit,
         None => {
             let memory = worker.working_memory(&command, context);
@@ -124,7 +125,8 @@ fn start_read<N: Node>(
             let mut permit = Box::pin(async move { executor.read_turn(memory).await });
             match permit.as_mut().now_or_never() {
                 Some(permit) => permit,
-                // Until its turn it retains no values, so a client that leaves costs nothing.
+                // Until it has a permit it retains no values, so a client that leaves costs
+                // nothing.
                 None => return worker.server_mut().suspend(index, Wait::Executor, permit),
             }
         }
@@ -139,7 +141,7 @@ fn start_read<N: Node>(
     worker.start_task(index, connection, move |client| async move {
         let reply = client.long_reply();
         let recipient = is_streamed.then_some(Recipient { reply: &reply, reader });
-        let finished = run(&client.worker, job, turn, context.protocol, recipient).await;
+        let finished = run(&client.worker, job, compute_permit, context.protocol, recipient).await;
         let rest = client.worker.borrow_mut().finish_job(&command.get(), context, finished, None);
         reply.end(rest).await
     })
@@ -157,17 +159,17 @@ pub async fn run_in_unit<N: Node>(
     let admitted = Permit::OF_NODE.admit(command, handler, context);
     unit.narrow();
     let mut loaded = LoadedValues::default();
-    let mut read_turn = None;
+    let mut read_reservation = None;
     if unit.with(|worker| worker.needs_cold_value(&command, context)) {
         let mut reply = Vec::new();
         let read = attempt_when_read(unit, &admitted, &mut reply, reports.as_deref_mut()).await;
         let (Attempted::Long(values), reservation) = read else { return reply };
         loaded = values;
-        read_turn = reservation;
+        read_reservation = reservation;
     }
     let worker = &unit.client.worker;
     let memory = unit.with(|worker| worker.working_memory(&command, context));
-    let turn = executor(worker).command_turn(memory).await;
+    let compute_permit = executor(worker).command_turn(memory).await;
     if unit.is_interrupted() && unit.reads_copies() {
         // Its keys are gone, and its caller discards the reply.
         unit.with(|worker| worker.release_loaded(loaded, &context));
@@ -181,8 +183,8 @@ pub async fn run_in_unit<N: Node>(
         worker.release_loaded(loaded, &context);
         (job, taken_entries)
     });
-    drop(read_turn);
-    let finished = run(worker, job, turn, context.protocol, None).await;
+    drop(read_reservation);
+    let finished = run(worker, job, compute_permit, context.protocol, None).await;
     unit.with(|worker| {
         drop(taken_entries);
         worker.finish_job(&command, context, finished, reports)
@@ -193,7 +195,7 @@ impl<N: Node> Worker<N> {
     /// Estimates a job's working memory as the size of its arguments and values, whose keys must be
     /// locked. Returns `None` if it needs no reservation.
     fn working_memory(&self, command: &Command, context: Context) -> Option<WorkingMemory> {
-        let limit_bytes = (self.settings().maxmemory / WORKING_SHARE) as usize;
+        let limit_bytes = (self.settings().maxmemory / WORKING_FRACTION) as usize;
         if limit_bytes == 0 {
             return None;
         }
@@ -238,7 +240,7 @@ impl<N: Node> Worker<N> {
 async fn run<N: Node>(
     worker: &WorkerHandle<N>,
     job: LimitedJob,
-    turn: ComputePermit,
+    compute_permit: ComputePermit,
     protocol: Protocol,
     client: Option<Recipient<'_, N>>,
 ) -> Finished {
@@ -266,7 +268,7 @@ async fn run<N: Node>(
     let (Some(first), Some(client)) = (parts.recv().await, client) else {
         return finished.await.expect("the job has not panicked");
     };
-    drop(turn);
+    drop(compute_permit);
     let is_refused = client.reader.is_none();
     let is_wanted = client.send_all(first, parts).await;
     let mut finished = finished.await.expect("the job has not panicked");

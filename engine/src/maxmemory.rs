@@ -24,7 +24,7 @@ const EVICTIONS_PER_STEP: usize = 64;
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
 /// Stalled clients may keep this fraction of `maxmemory` on top of it, until the next write.
-const STALLED_SHARE: u64 = 8;
+const STALLED_FRACTION: u64 = 8;
 
 impl<N: Node> Worker<N> {
     /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
@@ -101,7 +101,7 @@ impl<N: Node> Worker<N> {
             return u64::MAX;
         }
         let stalled_bytes_max =
-            self.settings().maxmemory / STALLED_SHARE / self.server().workers() as u64;
+            self.settings().maxmemory / STALLED_FRACTION / self.server().workers() as u64;
         if ledger.clients <= stalled_bytes_max {
             return ledger.bytes_of_readers();
         }

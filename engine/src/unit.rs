@@ -97,7 +97,7 @@ pub(crate) struct UnitState<N: Node> {
     locks: RefCell<Option<Locks>>,
     exclusive: Cell<Option<Exclusive>>,
     /// Whether a command that concerns the node is using the locks, perhaps on other workers.
-    is_lending: Cell<bool>,
+    runs_node_command: Cell<bool>,
     conflict: RefCell<Conflict>,
 }
 
@@ -114,7 +114,7 @@ impl<N: Node> UnitState<N> {
         }
         let names = self.conflict.borrow_mut().handle_report(is_overdue);
         let Some(names) = names else { return };
-        if self.is_lending.get() {
+        if self.runs_node_command.get() {
             return;
         }
         let Some(held) = self.locks.borrow_mut().take() else {
@@ -152,7 +152,7 @@ impl<N: Node> UnitState<N> {
 
     /// Whether the unit is interrupted, but cannot end before a command that concerns the node.
     pub fn waits_to_end(&self) -> bool {
-        self.is_lending.get() && self.conflict.borrow().is_interrupted
+        self.runs_node_command.get() && self.conflict.borrow().is_interrupted
     }
 }
 
@@ -166,7 +166,7 @@ impl<N: Node> Unit<N> {
             client: client.clone(),
             locks: RefCell::new(Some(locks)),
             exclusive: Cell::new(None),
-            is_lending: Cell::new(false),
+            runs_node_command: Cell::new(false),
             conflict: RefCell::new(Conflict::new(Progress::Written, None)),
         });
         worker.units_mut().add(&state);
@@ -238,7 +238,8 @@ impl<N: Node> Unit<N> {
         self.has_stopped_node
     }
 
-    /// Runs `work` with access to the unit's keys. Guests wait meanwhile, so it must be short.
+    /// Runs `work` with access to the unit's keys. Commands on other keys of the same stripes wait
+    /// meanwhile, so it must be short.
     pub fn with<T>(&self, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
         self.enter(&mut self.client.worker.borrow_mut(), work)
     }
@@ -256,7 +257,7 @@ impl<N: Node> Unit<N> {
     }
 
     /// Runs `work` as part of the unit. If the unit holds only keys, `work` gets their guard, and
-    /// decides when to keep guests out.
+    /// decides when to latch their stripes, which keeps all other commands out.
     pub(crate) fn record<T>(
         &self,
         worker: &mut Worker<N>,
@@ -349,9 +350,9 @@ impl<N: Node> Unit<N> {
         }
         // The command may change the subscriptions, or the settings of events.
         self.send_effects_early();
-        self.state.is_lending.set(true);
+        self.state.runs_node_command.set(true);
         let reply = node_commands::run(client, which, command).await;
-        self.state.is_lending.set(false);
+        self.state.runs_node_command.set(false);
         reply
     }
 

@@ -151,7 +151,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Returns the bytes allocated by the node, including the replication log. Only this worker's
-    /// share is exactly current.
+    /// part is exactly current.
     pub fn memory_bytes(&self) -> u64 {
         self.server.memory_bytes() + self.shared.log.memory_bytes()
     }

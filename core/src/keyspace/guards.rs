@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn stripes_are_not_unlocked_under_a_borrower() {
+    fn stripes_are_not_unlocked_while_a_reference_is_in_use() {
         let [mut worker, mut other] = workers();
         let parked = park(&mut worker, NumberSet::of(1));
         parked.parked_ref().with(&mut other, |_| {

@@ -56,12 +56,12 @@ impl<N: Node> Worker<N> {
     }
 
     /// Does [`Worker::end_subscription`] for all of a client's subscriptions.
-    fn stop_counting(&mut self, subscriber: Subscriber, mut visit: impl FnMut(Ended)) {
+    fn stop_counting(&mut self, subscriber: Subscriber, mut on_ended: impl FnMut(Ended)) {
         use SubscriptionKind::{Channel, Pattern, ShardChannel};
         for kind in [Channel, Pattern, ShardChannel] {
             for name in self.pubsub().subscribers.names_of(subscriber, kind) {
                 let version = self.end_subscription(subscriber, kind, &name);
-                visit(Ended { kind, name, version });
+                on_ended(Ended { kind, name, version });
             }
         }
     }

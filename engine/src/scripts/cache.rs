@@ -52,8 +52,8 @@ struct CachedScripts {
     /// not update it, because that would need the mutex.
     by_use: BinaryHeap<Reverse<(u64, Digest)>>,
     /// The number of cached scripts that came from EVAL and can therefore be evicted.
-    passing: usize,
-    passing_bytes: usize,
+    evictable: usize,
+    evictable_bytes: usize,
     evicted: u64,
 }
 
@@ -67,8 +67,8 @@ impl CachedScripts {
                 used if used > queued => self.by_use.push(Reverse((used, digest))),
                 _ => {
                     let bytes = self.sources.remove(&digest).expect("found above").text.len();
-                    self.passing -= 1;
-                    self.passing_bytes -= bytes;
+                    self.evictable -= 1;
+                    self.evictable_bytes -= bytes;
                     self.text_bytes -= bytes;
                     self.evicted += 1;
                     return digest;
@@ -139,24 +139,24 @@ impl Cache {
         let used = if is_loaded { KEPT } else { now };
         let known = &mut *lock(&self.known);
         if let Some(source) = known.sources.get(&digest) {
-            let was_passing = source.used.fetch_max(used, Relaxed) != KEPT;
-            if was_passing && is_loaded {
-                known.passing -= 1;
-                known.passing_bytes -= source.text.len();
+            let was_evictable = source.used.fetch_max(used, Relaxed) != KEPT;
+            if was_evictable && is_loaded {
+                known.evictable -= 1;
+                known.evictable_bytes -= source.text.len();
             }
             return Vec::new();
         }
         source.used.store(used, Relaxed);
         let mut evicted = Vec::new();
         if !is_loaded {
-            known.passing += 1;
-            known.passing_bytes += source.text.len();
+            known.evictable += 1;
+            known.evictable_bytes += source.text.len();
             known.by_use.push(Reverse((now, digest)));
         }
         known.text_bytes += source.text.len();
         known.sources.insert(digest, source);
-        while known.passing > EVAL_SCRIPTS_MAX
-            || known.passing_bytes > EVAL_BYTES_MAX && known.passing > 1
+        while known.evictable > EVAL_SCRIPTS_MAX
+            || known.evictable_bytes > EVAL_BYTES_MAX && known.evictable > 1
         {
             evicted.push(known.evict());
         }

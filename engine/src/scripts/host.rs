@@ -33,9 +33,9 @@ use crate::node::Node;
 use crate::worker::Worker;
 
 /// A script's first time slice, in nanoseconds. It is long enough that few scripts become tasks.
-const FIRST_TURN_NS: u32 = 1_000_000;
+const FIRST_SLICE_NS: u32 = 1_000_000;
 /// Each later time slice. Another client's command waits for up to two of them.
-pub const TURN_NS: u32 = 200_000;
+pub const SLICE_NS: u32 = 200_000;
 
 /// A script that has locked this many keys one by one locks all stripes instead. That bounds the
 /// memory of its locks, and the time that their table takes to grow.
@@ -87,7 +87,7 @@ pub struct ScriptState {
     pub slot: Option<Slot>,
     pub(crate) time: FrozenTime,
     /// When the current time slice ends.
-    pub turn_ends: Ticks,
+    pub slice_ends: Ticks,
     /// The undo log for rolling back the script's writes. `None` if the script or its transaction
     /// holds all stripes or is [`Exclusive`].
     pub undo: Option<Undo>,
@@ -119,8 +119,8 @@ pub struct ScriptState {
 impl ScriptState {
     /// Returns the length of the script's current or next time slice.
     #[inline]
-    pub(super) fn turn_ns(&self) -> u32 {
-        if self.running.is_none() { FIRST_TURN_NS } else { TURN_NS }
+    pub(super) fn slice_ns(&self) -> u32 {
+        if self.running.is_none() { FIRST_SLICE_NS } else { SLICE_NS }
     }
 
     /// Whether a write that does not fit may still fail, as it would outside a script.
@@ -169,7 +169,7 @@ pub struct ScriptHost<'t, N: Node> {
     /// The command that has started the script, and its declared keys.
     pub script: &'t Command<'t>,
     pub keys: Args<'t>,
-    /// The script's locks, if it holds only keys. It then visits their stripes for each command.
+    /// The script's locks, if it holds only keys. It then latches their stripes for each command.
     pub narrowed: Option<&'t LockedKeys>,
 }
 
@@ -337,11 +337,11 @@ impl<N: Node> ScriptHost<'_, N> {
         // A cluster change may wait for locks that the script holds, which would deadlock.
         let changes_cluster = matches!(spec.handler, Handler::Node(NodeCommand::Cluster))
             && spec.flags.contains(Flags::ADMIN);
-        let is_let = || {
+        let is_allowed_by_debug = || {
             matches!(spec.handler, Handler::Node(NodeCommand::Debug | NodeCommand::ClientList))
                 && self.worker.scripts().may_debug
         };
-        if spec.flags.contains(Flags::NOSCRIPT) && !is_let()
+        if spec.flags.contains(Flags::NOSCRIPT) && !is_allowed_by_debug()
             || spec.is_container()
             || changes_cluster
         {
@@ -590,7 +590,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
             return HostCallStatus::Never;
         }
         // A script can call a thousand commands between two ticks.
-        if self.worker.server().clock().timed_since() >= self.progress.turn_ends {
+        if self.worker.server().clock().timed_since() >= self.progress.slice_ends {
             return HostCallStatus::Again;
         }
         self.limit_reports();
@@ -609,7 +609,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
     fn tick(&mut self) -> TickAction {
         // In a simulation, a short loop is enough for a script to outlast its time slice.
         #[cfg(feature = "simulation")]
-        ringfort_net::simulation::advance_us((self.progress.turn_ns() / 2000).into());
+        ringfort_net::simulation::advance_us((self.progress.slice_ns() / 2000).into());
         let progress = &self.progress;
         if progress.restart.is_some() || progress.redirection.is_some() {
             return TickAction::End("Script is being aborted".to_owned());
@@ -620,7 +620,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
             let name = if running.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" };
             return TickAction::End(format!("Script killed by user with {name}."));
         }
-        match Ticks::now() >= progress.turn_ends {
+        match Ticks::now() >= progress.slice_ends {
             true => TickAction::Leave,
             false => TickAction::Continue,
         }

@@ -24,7 +24,7 @@ use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, Flow, Role, Service};
 use ringfort_store::number_set::NumberSet;
 
-use super::host::{Asked, DeferredCommand, Restart, TURN_NS};
+use super::host::{Asked, DeferredCommand, Restart, SLICE_NS};
 use super::reports::ReportCounts;
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::client::Client;
@@ -452,7 +452,7 @@ pub(super) async fn finish<N: Node>(
         }
         // A reply may be immediate, so a script that calls only such commands would otherwise never
         // yield.
-        if is_slice_over || Ticks::now().since_ns(iteration_began) > TURN_NS.into() {
+        if is_slice_over || Ticks::now().since_ns(iteration_began) > SLICE_NS.into() {
             narrow(unit, &mut run);
             wait_for(&run, next_iteration()).await;
             iteration_began = Ticks::now();

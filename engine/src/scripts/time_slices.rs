@@ -235,7 +235,7 @@ impl<N: Node> Worker<N> {
             out_of_memory,
             slot,
             time: FrozenTime::default(),
-            turn_ends: started,
+            slice_ends: started,
             undo: (!is_exclusive && !wants_exclusive).then(Undo::default),
             uses_copied_library: tables.is_some() && !is_stateful,
             exclusive,
@@ -376,7 +376,7 @@ impl<N: Node> Worker<N> {
         let ScriptRun { machine, home, tables, progress, .. } = run;
         let count = number::parse_count(command.args.at(2)).expect("the script has begun");
         let keys = command.args.from(3).first(count);
-        progress.turn_ends = Ticks::now().plus_ns(progress.turn_ns());
+        progress.slice_ends = Ticks::now().plus_ns(progress.slice_ns());
         let counters = self.key_counters();
         let outcome = machine.resume(&mut ScriptHost {
             worker: self,

@@ -12,7 +12,7 @@ use ringfort_tier::Tier;
 /// Allocating and releasing delay reads, so this many free places keep their blocks, plus this
 /// fraction of the used ones.
 const SPARE_PLACES: usize = 4;
-const SPARE_SHARE: usize = 16;
+const SPARE_FRACTION: usize = 16;
 
 /// The most places that are released between two writes.
 const RELEASED_PLACES_MAX: usize = 64;
@@ -43,7 +43,7 @@ impl Blocks {
         let used_places = usage.used_bytes as usize / tier.segment_bytes();
         // On a full disk, the place that is written next may need the blocks of another one.
         let spare_places =
-            if usage.has_write_failed { 0 } else { SPARE_PLACES + used_places / SPARE_SHARE };
+            if usage.has_write_failed { 0 } else { SPARE_PLACES + used_places / SPARE_FRACTION };
         self.allocated.len().saturating_sub(used_places + spare_places)
     }
 

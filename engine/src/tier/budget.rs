@@ -11,7 +11,7 @@ pub(super) const LARGE_BYTES: usize = 8 << 20;
 #[derive(Default)]
 pub(super) struct ReadBudget {
     small: Account,
-    /// Large commands take turns apart from the others, which they would otherwise delay.
+    /// Large commands queue separately from the others, which they would otherwise delay.
     large: Account,
     /// For the large commands of transactions and scripts. They wait with their locks, so they must not
     /// queue behind a connection, which may be waiting for those.

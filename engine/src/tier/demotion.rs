@@ -29,7 +29,7 @@ use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
 /// The margin is this fraction of `maxmemory`, up to [`MARGIN_BYTES_MAX`].
-const MARGIN_SHARE: u64 = 64;
+const MARGIN_FRACTION: u64 = 64;
 const MARGIN_BYTES_MAX: u64 = 16 << 20;
 
 /// A worker adds up the node's memory again when its own has grown by this much.
@@ -180,7 +180,7 @@ impl<N: Node> Worker<N> {
     }
 
     pub(crate) fn margin_bytes(&self) -> u64 {
-        (self.settings().maxmemory / MARGIN_SHARE).min(MARGIN_BYTES_MAX)
+        (self.settings().maxmemory / MARGIN_FRACTION).min(MARGIN_BYTES_MAX)
     }
 
     fn memory_sum(&self) -> MemorySum {

@@ -1,7 +1,7 @@
 //! Loads the cold hashes that have expired fields, so that active expiry can remove those.
 //!
 //! A worker loads one batch at a time, and only when active expiry has finished with the hashes in
-//! memory. They would otherwise be demoted again before their turn.
+//! memory. Otherwise the loaded hashes would be demoted again before expiry reached them.
 
 use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_core::maintenance::active_expiry;

@@ -12,7 +12,7 @@ use crate::worker::Worker;
 
 /// A write copies a value in memory for the snapshot that still needs it. So reads may bring back
 /// only this fraction of `maxmemory` of such values per snapshot.
-const SNAPSHOT_SHARE: u64 = 4;
+const SNAPSHOT_FRACTION: u64 = 4;
 
 impl<N: Node> Worker<N> {
     /// Keeps a value that has been read in memory, or returns it to its record.
@@ -41,7 +41,7 @@ impl<N: Node> Worker<N> {
     fn has_snapshot_room(&mut self, bytes: u64) -> bool {
         let bytes_max = match self.settings().maxmemory {
             0 => u64::MAX,
-            maxmemory => maxmemory / SNAPSHOT_SHARE,
+            maxmemory => maxmemory / SNAPSHOT_FRACTION,
         };
         self.own_tier().shared.kept_for_snapshot_bytes.load(Relaxed) + bytes <= bytes_max
     }

@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn cold_commands_keep_a_share_of_long_iterations() {
+    fn cold_commands_keep_a_fraction_of_long_iterations() {
         for other_work_us in [1000, 100_000] {
             let cold_us = steady_limit(other_work_us, 40) * 40;
             assert!(cold_us > other_work_us / 2, "{cold_us} µs beside {other_work_us}");

@@ -23,7 +23,7 @@ use crate::worker::Worker;
 
 /// On a full node, a unit keeps this fraction of `maxmemory` of the values that it has changed, but at
 /// least [`LARGE_BYTES`].
-const KEPT_SHARE: u64 = 16;
+const KEPT_FRACTION: u64 = 16;
 
 /// A unit lets other clients run after it has moved this much, or examined this many keys.
 const STEP_BYTES: usize = 128 << 10;
@@ -47,8 +47,8 @@ pub(crate) async fn attempt_when_read<N: Node>(
     let mut attempted = unit.with(&mut attempt);
     while let Attempted::Cold(mut reads) = attempted {
         if reads.bytes() > LARGE_BYTES && reservation.is_none() {
-            let turn = shared.read_budget().large_in_units.reserve(reads.bytes(), LARGE_BYTES);
-            reservation = Some(reads.release_during(turn).await);
+            let reserved = shared.read_budget().large_in_units.reserve(reads.bytes(), LARGE_BYTES);
+            reservation = Some(reads.release_during(reserved).await);
         }
         reads.done().await;
         attempted = unit.with(&mut attempt);
@@ -75,7 +75,7 @@ impl<N: Node> Worker<N> {
         if maxmemory == 0 {
             return Next::End;
         }
-        let kept_bytes_max = LARGE_BYTES.max((maxmemory / KEPT_SHARE) as usize);
+        let kept_bytes_max = LARGE_BYTES.max((maxmemory / KEPT_FRACTION) as usize);
         let mut demoted_bytes = 0;
         for _ in 0..STEP_KEYS {
             let kept_bytes = self.keyspace_mut().loaded_keys.get_or_insert_default().bytes();

@@ -45,7 +45,8 @@ impl Held for HeldReads {
     fn outlasts(&mut self, wait: Wait, commands: u64) -> bool {
         match wait {
             Wait::NextIteration => true,
-            // Without its values, a command would lose each of its turns to the disk.
+            // If the values were dropped, the command would have to wait for the disk again each
+            // time it got its permit.
             Wait::Executor => {
                 self.leave_read_budget();
                 true
@@ -140,7 +141,7 @@ impl<N: Node> Worker<N> {
     pub fn read_ahead(&mut self, input: &[u8], context: Context) -> ReadSet {
         let input = &input[..input.len().min(AHEAD_INPUT_BYTES_MAX)];
         let mut batch = Batch::default();
-        // An error is reported when its command's turn comes.
+        // An error is reported when the connection reaches that command.
         let _ = Parser::default().parse(input, &Limits::NONE, AHEAD_COMMANDS_MAX, &mut batch);
         let commands = (0..batch.len()).filter_map(|at| Command::of(batch.args(at, input)).ok());
         self.reads_for(commands, context, AHEAD_VALUE_BYTES_MAX)
