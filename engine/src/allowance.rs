@@ -56,7 +56,8 @@ impl SharedFill {
         }
     }
 
-    /// Stops all workers from evicting without a new sum.
+    /// Records that there may be room again. Workers would otherwise keep evicting as much as they
+    /// add, without a new sum.
     pub(crate) fn note_freed(&self) {
         if self.get() == Fill::Full {
             self.set(Fill::HasRoom);
@@ -64,12 +65,15 @@ impl SharedFill {
     }
 }
 
+/// What one worker may write before it must add up the node's memory again.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {
     writes_left: usize,
     /// The bytes of the worker's keys at the last sum.
     summed: isize,
+    /// What the worker has appended to the replication log since then.
     logged_bytes: isize,
+    /// The worker's part of the room that the sum found below the limit.
     quota_bytes: isize,
     bytes_max: isize,
     /// The memory of the worker's clients from which a write needs a new sum.

@@ -33,7 +33,8 @@ pub struct Client<N: Node> {
     /// The locks of the enclosing transaction or script, if there is one.
     enclosing: Option<ParkedRef>,
     pub(crate) admission: Option<Rc<Admission>>,
-    /// `proto-max-bulk-len` when the task began. A lower one could fail a unit halfway.
+    /// Lowering `proto-max-bulk-len` could fail a running unit halfway, so the task keeps the value
+    /// from its start.
     pub(crate) string_bytes_max: usize,
 }
 
@@ -204,8 +205,8 @@ impl<N: Node> Client<N> {
     }
 
     /// Locks `stripes` for the `commands` of a unit that starts again, and repeats their admission.
-    /// Fails if it has `lost` an attempt on a replica that has been promoted since: it might block
-    /// the new primary for ever.
+    /// A unit that has `lost` an attempt on a replica might run for ever, and block the node as a
+    /// new primary. So this fails if the node is promoted during the wait.
     pub(crate) async fn enter_again<'c>(
         &self,
         stripes: NumberSet,
@@ -249,6 +250,7 @@ impl<N: Node> Client<N> {
         !is_free && self.worker.borrow().holds().forbid(Actions::CHANGE)
     }
 
+    /// Waits until this client's writes are no longer paused.
     pub async fn wait_for_write_pause(&self) {
         if self.is_held() {
             until(&self.worker, |worker| !worker.holds().forbid(Actions::CHANGE)).await;

@@ -54,8 +54,9 @@ impl<N: Node> Worker<N> {
     /// Logs the writes of a unit as one transaction, and publishes its events and messages. The
     /// guard of its keys does the rest.
     ///
-    /// The unit's `exclusive` lock ends here. Any earlier, the next exclusive unit could commit first.
-    /// Any later, a holder of all stripes could find that lock taken.
+    /// If the unit's `exclusive` lock were released earlier, the next exclusive unit could commit
+    /// first. If it were released later, a holder of all stripes could find it taken. So it ends
+    /// here.
     pub(crate) fn commit_unit(&mut self, mut effects: Effects, exclusive: Option<Exclusive>) {
         if effects.events.messages().is_empty() {
             self.log_unit(&mut effects);

@@ -30,6 +30,7 @@ const PATIENCE_MS: u64 = 10;
 /// Under a steady stream of conflicting writes, further attempts would only delay that stream.
 const ATTEMPTS_MAX: u8 = 3;
 
+/// A [scan](Requester::Scan) interrupts a unit after this many times `read-conflict-timeout`.
 const SCAN_TIMEOUTS: u64 = 10;
 
 pub(crate) const INTERRUPTED: Error = Error::new(
@@ -77,7 +78,7 @@ impl Progress {
     }
 }
 
-/// A unit's part in conflicts.
+/// What decides how a unit gives way when the node's own work waits for its locks.
 pub(crate) struct Conflict {
     pub progress: Progress,
     /// The unit's declared keys, for as long as copies of them would be enough for it.
@@ -149,7 +150,8 @@ impl<N: Node> Worker<N> {
         for (requester, timeouts) in [(Requester::Scan, SCAN_TIMEOUTS), (Requester::Node, 1)] {
             let awaited = self.stripes_awaited_by(requester, PATIENCE_MS);
             if !awaited.is_empty() {
-                // The time is the request's, because many units may be queued ahead of it.
+                // Many units may be queued ahead of the request, and a timeout for each would add
+                // up. So the timeout counts from when the request began to wait.
                 let timeout_ms = self.settings().conflict_timeout_ms.saturating_mul(timeouts);
                 let is_overdue = !self.stripes_awaited_by(requester, timeout_ms).is_empty();
                 // The request may be queued behind a client's, which waits for other stripes.

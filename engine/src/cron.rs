@@ -27,8 +27,8 @@ pub struct CronState {
     /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
     /// for longer while the excess is above this.
     pub unevicted_bytes: Option<u64>,
-    /// Whether this worker has yet to evict for its writes. Otherwise an excess is due to reads,
-    /// which evict nothing.
+    /// Whether this worker has yet to evict for its writes. If not, any excess over `maxmemory` is
+    /// due to reads, which must not evict keys.
     pub(crate) owes_eviction: bool,
     pub(crate) allowance: Allowance,
     /// The last sum of the node's memory, until the node has been told.

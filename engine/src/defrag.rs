@@ -49,6 +49,7 @@ const CHANGE_FRACTION: usize = 10;
 /// An urgent pass is repeated if it has moved more than one allocation for this many that it has left in place.
 const MISSES_PER_HIT: u64 = 16;
 
+/// One worker's running defragmentation pass, and when its next may start.
 #[derive(Debug, Default)]
 pub struct DefragSchedule {
     running: Option<Running>,
@@ -143,7 +144,8 @@ fn wanted_cpu_percent(
     Some(min + (u64::from(max - min) * (percent.min(upper) - lower) / (upper - lower)) as u32)
 }
 
-/// `stuck_bytes` is the waste that passes cannot remove.
+/// Whether the resident memory is too far above `maxmemory`. `stuck_bytes` is the waste that passes
+/// cannot remove.
 fn is_urgent(maxmemory: usize, heap: Usage, stuck_bytes: usize) -> bool {
     let allowed_bytes = maxmemory / URGENT_FRACTION + URGENT_BYTES + stuck_bytes;
     maxmemory > 0 && heap.resident_bytes > heap.allocated_bytes.max(maxmemory) + allowed_bytes
@@ -200,7 +202,8 @@ impl<N: Node> Worker<N> {
         is_urgent(self.settings().maxmemory as usize, heap, stuck_bytes.unwrap_or(0))
     }
 
-    /// `before` has the statistics from the start of the pass.
+    /// Ends a pass. If defragmentation is still urgent, starts another, or else records that the
+    /// remaining waste cannot be removed. `before` has the statistics from the start of the pass.
     fn end_defrag_pass(&mut self, before: DefragStats) {
         let now_ms = self.server().now().mono_ms();
         self.defrag_mut().finish(now_ms);

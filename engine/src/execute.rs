@@ -257,7 +257,8 @@ impl<N: Node> Worker<N> {
         cost::unlimited(|| self.attempt_in_memory(admitted, out, reports))
     }
 
-    /// The first attempt has counted and reported the command's hits and misses.
+    /// Runs a command again, with a limit on what it adds. The first attempt has counted and
+    /// reported its hits and misses, so this one must not do so again.
     fn repeat_with_growth_limit(
         &mut self,
         admitted: &Admitted,

@@ -11,6 +11,7 @@ use crate::worker::Worker;
 /// An index may exceed `maxmemory` by this fraction, because its size varies when it is built again.
 const REBUILD_FRACTION: u64 = 16;
 
+/// Whether a background task may add data under `maxmemory`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RoomToGrow {
     Free,
@@ -45,7 +46,8 @@ impl<N: Node> Worker<N> {
         }
         let ledger = self.ledger();
         let is_exempt = self.leaves_memory_to_primary();
-        // Evicting cold keys frees so little that a new index would empty the tier.
+        // Evicting cold keys frees so little that a new index would empty the tier. So no key is
+        // evicted for it while the tier has room.
         let spares_tier =
             !is_restored && !is_exempt && self.tier().is_some_and(|tier| !tier.is_full());
         let limit_bytes = match spares_tier {

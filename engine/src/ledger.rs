@@ -143,7 +143,8 @@ impl<N: Node> Worker<N> {
     /// they count only as far as other accounts do not explain the allocated memory.
     #[cold]
     pub fn add_referenced(&self, ledger: &mut Ledger, referenced_bytes: u64) {
-        // Evicting keys adds to a snapshot's memory.
+        // A snapshot keeps the values of evicted keys. If that memory counted, eviction would cause
+        // more eviction, so it is left out.
         let unexplained_bytes = self.unaccounted_bytes(ledger) - self.snapshot_bytes(ledger) as i64;
         ledger.clients += referenced_bytes.min(unexplained_bytes.max(0) as u64);
     }

@@ -71,7 +71,7 @@ pub fn end_command<N: Node>(mut worker: Locked<N>) {
 /// The connections and tasks of one worker that wait for stripe locks.
 pub struct StripeWaits {
     queue: LockQueue<Request>,
-    /// The priority of the request that is being retried. New requests have the last.
+    /// The priority of the request that is being retried. A new request has the lowest.
     priority: Priority,
     /// How that request has waited so far. A transaction or script takes it.
     retry: Retry,
@@ -388,7 +388,8 @@ impl<N: Node> Worker<N> {
     /// retries the waiting requests if that is due. Runs in every event loop iteration.
     #[inline]
     pub(crate) fn retry_locks_if_due(&mut self) {
-        // Taken first, because a blocked client that cannot be served makes the queue due again.
+        // A blocked client that cannot be served makes the queue due again, for the next iteration.
+        // So the flag is taken before those clients are served.
         let (waits, locks) = self.stripe_waits_and_locks();
         let is_due = waits.queue.take_due(locks);
         if self.keyspace().has_touched() {

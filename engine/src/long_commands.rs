@@ -264,7 +264,8 @@ async fn run<N: Node>(
     {
         let _ = done.send(execute(job, protocol, None));
     }
-    // A job that sends no parts computes until its end. Any other is then paced by its client.
+    // A slow client must not keep other jobs from computing. So a job gives up its permit when it
+    // sends its first part, and only a job that sends none keeps it until its end.
     let (Some(first), Some(client)) = (parts.recv().await, client) else {
         return finished.await.expect("the job has not panicked");
     };
@@ -288,7 +289,8 @@ impl<N: Node> Recipient<'_, N> {
     /// Sends `first` and all further `parts`. Returns `false` if the client does not get them all.
     async fn send_all(self, first: Part, mut parts: mpsc::Receiver<Part>) -> bool {
         let Some(mut reader) = self.reader else { return false };
-        // Later figures also include the parts that have been sent.
+        // In later parts, `job_bytes` also counts the parts that have been sent, so the first is
+        // used.
         let source_bytes = first.job_bytes;
         let mut part = first;
         while self

@@ -84,8 +84,8 @@ impl<N: Node> Worker<N> {
         if !is_needed || is_postponed {
             return self.renew_allowance(counted_bytes, false);
         }
-        // One worker at a time, or each would evict for the same excess. That worker continues
-        // until the node is under its limit.
+        // If several workers evicted here, each would evict for the same excess. So only one does,
+        // and it continues until the node is under its limit.
         self.cron_mut().allowance.end();
         if !self.shared().is_evicting.swap(true, Acquire) {
             self.evict(counted_bytes, u64::MAX);

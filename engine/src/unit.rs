@@ -34,11 +34,12 @@ const COPYING_UNITS_MAX: usize = 16;
 
 const HAS_LOCKS: &str = "a unit has its locks";
 
+/// What a unit holds while it runs as a task.
 pub enum Locks {
     /// Whole stripes. The keys to which they can be narrowed are `None` if the unit needs them all.
     Stripes(TaskGuard, Option<KeySet>),
     Keys(LockedKeys),
-    /// None any more.
+    /// No locks: the unit has given them up, and reads copies of its keys.
     Copies(Box<KeyCopies>),
 }
 
@@ -108,7 +109,8 @@ impl<N: Node> UnitState<N> {
         {
             return;
         }
-        // Each unit on copies may keep an interpreter, and values that have been deleted.
+        // Each unit on copies may keep an interpreter and deleted values in memory, so their number
+        // is limited.
         if !worker.has_room_for_copies() {
             self.conflict.borrow_mut().keys = None;
         }
@@ -134,7 +136,8 @@ impl<N: Node> UnitState<N> {
         held.commit(worker, effects, self.exclusive.take());
     }
 
-    /// Ignores reservations, because their owners may be waiting for this unit.
+    /// Tries to exchange the unit's key locks for all stripes. The owner of a reservation may be
+    /// waiting for this unit, which would deadlock, so reservations are ignored.
     fn try_widen(&self, worker: &mut Worker<N>) -> bool {
         let mut locks = self.locks.borrow_mut();
         let Some(Locks::Keys(keys)) = locks.take_if(|locks| matches!(locks, Locks::Keys(_))) else {
@@ -181,7 +184,7 @@ impl<N: Node> Unit<N> {
         lost: LostAttempts,
     ) {
         if !self.client.caller.is_primary {
-            // Copies have not been enough for a unit that starts again.
+            // If the unit has lost an attempt, copies were not enough for it, so it gets none now.
             let keys = if lost.any() { None } else { keys.map(OwnedArgs::new) };
             *self.state.conflict.borrow_mut() = Conflict::new(Progress::Repeatable, keys);
         }
@@ -191,7 +194,8 @@ impl<N: Node> Unit<N> {
     pub(crate) fn note_progress(&self, progress: Progress) {
         let conflict = &mut *self.state.conflict.borrow_mut();
         conflict.progress = conflict.progress.max(progress);
-        // It has kept its locks, and has been too quick for the interruption.
+        // A unit that has written before it noticed an interruption would be left half done. It
+        // still has its locks, so it continues.
         conflict.is_interrupted &= conflict.progress != Progress::Written;
     }
 
@@ -318,7 +322,8 @@ impl<N: Node> Unit<N> {
             if state.conflict.borrow().is_interrupted || state.try_widen(worker) {
                 return true;
             }
-            // Another unit may run for long, and must not stop single commands.
+            // Waiting for another suspended unit may take long, and single commands must not stop
+            // meanwhile. So they are held back only once no other stripe has key locks.
             if worker.keyspace().lock_set().shared() == own {
                 ticket.borrow_mut().update(all_stripes(), all_stripes().without(&own));
             }

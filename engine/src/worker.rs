@@ -42,6 +42,7 @@ pub struct WorkerStats {
     pub long_commands: u64,
 }
 
+/// The state of one thread that serves clients.
 pub struct Worker<N: Node> {
     server: Server<Worker<N>>,
     node: N,

@@ -1,4 +1,6 @@
-//! Guards for stripe locks. Nothing else releases a lock.
+//! Guards for the locks of stripes, the parts into which the key space is divided. If a stripe were
+//! unlocked in the middle of an atomic unit (a command, transaction or script), other clients would
+//! see half of its writes. So nothing but a guard releases a lock.
 //!
 //! - A [`StripeGuard`] borrows a worker for one atomic unit. It owns every stripe that the worker
 //!   locks meanwhile, and unlocks them when it is dropped. Code that runs under the guard gets the
@@ -188,6 +190,7 @@ impl ParkedStripes {
         ParkedStripes(Arc::new(Parked { stripes, in_use, changes, node, abandoned }))
     }
 
+    /// Returns a reference through which any worker can use the stripes until they are unlocked.
     pub fn parked_ref(&self) -> ParkedRef {
         ParkedRef { parked: Arc::downgrade(&self.0), stripes: self.0.stripes }
     }
@@ -228,6 +231,7 @@ impl Drop for Parked {
 }
 
 impl Keyspace {
+    /// Whether [`Keyspace::take_abandoned`] has stripes to return.
     #[inline]
     pub fn has_abandoned(&self) -> bool {
         self.abandoned.has_any.load(Relaxed)
@@ -288,6 +292,7 @@ impl ParkedRef {
     }
 }
 
+/// One call of [`ParkedRef::with`]. Dropping it restores the worker's earlier locks and changes.
 struct ParkedAccess<'a, H: LockHolder> {
     holder: &'a mut H,
     parked: Arc<Parked>,

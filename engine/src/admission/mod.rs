@@ -79,7 +79,8 @@ impl Permit {
     }
 }
 
-/// The node's state when a transaction began, or a script first wrote.
+/// The node's state when a transaction began, or a script first wrote. Later commands of that unit
+/// are checked against it, because a change of role or slots would otherwise fail the unit halfway.
 pub struct Admission {
     /// Whether the unit may write.
     pub(crate) writes: Result<(), Error>,

@@ -86,8 +86,8 @@ impl<N: Node> Worker<N> {
         });
     }
 
-    /// Whether a planned failover is running. Its target may be a replica yet, and would send the
-    /// client back here.
+    /// Whether a planned failover is running. Its target may still be a replica, which would send
+    /// the client back here, so no client is redirected meanwhile.
     pub(crate) fn is_handing_over(&self) -> bool {
         self.holds().forbid(Actions::REDIRECT)
     }

@@ -1,5 +1,5 @@
-//! The holds of the whole node, which make commands fail: writes on a replica, most commands during
-//! a load, and so on. Each is a bit, so the common case costs one comparison with zero.
+//! The states of the whole node in which commands are refused: writes on a replica, most commands
+//! during a load, and so on. Each is a bit, so the common case costs one comparison with zero.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -24,7 +24,8 @@ use crate::worker::{Connection, Worker};
 
 /// One worker's part in pub/sub.
 pub struct PubSub {
-    /// It can be cloned without writing to memory that other workers use.
+    /// Cloning the `Arc` would write to a counter that all workers use, so it is wrapped in an
+    /// `Rc`.
     #[expect(clippy::redundant_allocation)]
     directory: Rc<Arc<Directory>>,
     pub subscribers: Subscribers,

@@ -16,9 +16,11 @@ use super::loaded::{LibraryTables, LoadedLibraries, check_library_in};
 use crate::node::Node;
 use crate::worker::Worker;
 
-/// The number of suspended scripts on a worker from which another script waits for them.
+/// Each suspended script keeps an interpreter. Once a worker has this many, a new script waits for
+/// them.
 const SUSPENDED_MAX: usize = 4;
 
+/// One worker's Lua interpreters, and its view of the node's function libraries.
 #[derive(Default)]
 pub struct Scripts {
     all: Vec<Compiled>,
@@ -80,6 +82,7 @@ impl Scripts {
     }
 }
 
+/// One interpreter, with the scripts and libraries that it has compiled.
 #[derive(Default)]
 pub(super) struct Compiled {
     /// The interpreter's size when it last ran.

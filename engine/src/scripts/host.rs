@@ -41,8 +41,9 @@ pub const SLICE_NS: u32 = 200_000;
 /// memory of its locks, and the time that their table takes to grow.
 const LOCKED_KEYS_MAX: usize = 1 << 20;
 
-/// A script's clock is frozen. A key that it locks this much later may have been written at a time
-/// that the script would notice as its future.
+/// A script's clock is frozen at its start, but other clients keep writing the keys that it has not
+/// locked yet. Their expiry times or stream IDs could then lie in the script's future. So a key
+/// that it locks more than this long after its start is **late**, and needs further checks.
 const LATE_MS: i64 = 5;
 
 /// A script whose held messages exceed this size locks all stripes, and then sends them.
@@ -96,8 +97,8 @@ pub struct ScriptState {
     pub uses_copied_library: bool,
     /// Set while the script is being aborted and rolled back.
     pub restart: Option<Restart>,
-    /// The undeclared keys that it has used while it was not narrowed. `None` once it has called a
-    /// command that concerns the whole node.
+    /// The undeclared keys that it has used while it held whole stripes. `None` once it has called
+    /// a command that concerns the whole node.
     pub other_keys: Option<Vec<Fingerprint>>,
     /// Whether it has read a key that it has locked [late](LATE_MS). It must then not write, because
     /// its expiry times would be too early.

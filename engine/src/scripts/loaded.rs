@@ -103,7 +103,8 @@ impl LoadedLibraries {
             })
             .ok()?;
         let mut tables = None;
-        // Even if it is stateful by now: the caller may have chosen its own copy just before that.
+        // The library may have become stateful just after the caller chose this worker's copy. So
+        // its tables are tracked whether or not it is stateful by now.
         if library.has_tables {
             match interpreter.analyse_state(functions.iter().map(|(_, function)| function)) {
                 LibraryState::Tables(reference) => {

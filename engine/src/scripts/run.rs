@@ -281,8 +281,9 @@ fn end_attempt<N: Node>(
     }
 }
 
-/// Runs a script again, and returns its reply. One that has only missed a key gets one more attempt
-/// without all stripes, because a short script is sometimes suspended just for having been preempted.
+/// Runs a script again, and returns its reply. Locking all stripes stops the node, and even a short
+/// script is suspended if its thread is preempted. So a script that has only failed to lock a key
+/// gets one more attempt without all stripes.
 async fn run_again<N: Node>(
     mut client: Client<N>,
     command: OwnedCommand,
@@ -389,7 +390,8 @@ fn step<N: Node>(unit: &mut Unit<N>, run: &mut ScriptRun, command: &Command) -> 
     let outcome =
         unit.record(&mut worker.borrow_mut(), |worker, keys| worker.step(run, command, keys));
     if !run.stays_within_keys() {
-        // A script that cannot restart would soon have to wait for all stripes again.
+        // A script that cannot restart would soon have to wait for all stripes again, so the unit
+        // keeps those that it holds.
         run.progress.other_keys = None;
         unit.keep_stripes();
     }

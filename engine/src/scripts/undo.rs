@@ -148,7 +148,8 @@ impl Undo {
                 self.shared_bytes += std::mem::take(&mut copied_bytes);
             }
             self.bytes += copied_bytes + 2 * (size_of::<UndoEntry>() + bytes.len());
-            // A rollback would not restore a WATCH that the write has invalidated.
+            // A rollback would not restore a WATCH that the write has invalidated, so a write to a
+            // watched key cannot be undone.
             if copied_bytes > COPIED_BYTES_MAX
                 || self.bytes > LOG_BYTES_MAX
                 || self.shared_bytes > SHARED_BYTES_MAX
@@ -178,8 +179,8 @@ impl<N: Node> Worker<N> {
             keyspace.events.list.truncate(events);
             keyspace.events.take_messages();
         }
-        // The earlier events stay for the expiries that they report, which are not undone. The
-        // script's next attempt repeats its misses.
+        // Expiries before the first write are not undone, so their events stay. Misses would be
+        // reported twice, because the next attempt repeats them, so their events are dropped.
         keyspace.events.list.retain(|event| event.name != "keymiss");
         // Keys with the same hash may have been saved twice, and then the earlier copy counts.
         for saved in undo.entries.into_iter().rev() {

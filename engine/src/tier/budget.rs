@@ -5,7 +5,8 @@ use ringfort_core::account::Account;
 /// A command may read this much without a reservation. Its connection's buffers are of that order.
 pub(super) const FREE_BYTES: usize = 16 << 10;
 
-/// The limit of each account. A command that reads more than this is **large**.
+/// The most that commands may reserve in each account of the [`ReadBudget`]. A command that reads
+/// more than this is **large**.
 pub(super) const LARGE_BYTES: usize = 8 << 20;
 
 #[derive(Default)]

@@ -64,7 +64,8 @@ pub(super) struct DemotionState {
     rest: Option<Rest>,
 }
 
-/// The pause after a pass that found nothing. It ends when either is used up.
+/// The pause after a pass that found nothing. It ends at `until_us`, or when `bytes_left` is used
+/// up.
 struct Rest {
     until_us: u64,
     /// The bytes that the worker may add before they are worth a pass.
@@ -113,7 +114,8 @@ impl WorkerTier {
         (!is_filled || self.is_staged_elsewhere()) && !self.is_full()
     }
 
-    /// Returns `None` if the pass ends like that of any tier, because the memory is short.
+    /// Returns the next step after a pass of an [eager](super::eager) tier, or `None` if memory is
+    /// short, so that the usual rules decide.
     fn end_eager_pass(&mut self, pass: DemotionPass, pass_us: u64) -> Option<Next> {
         self.demotion.eager.note_pass(pass, pass_us);
         if pass.demoted_keys > 0 {
@@ -150,8 +152,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Returns a number that grows with the data that this worker adds. Staged values count again,
-    /// because another worker may have allocated them.
+    /// Returns a number that grows with the data that this worker adds. Another worker may have
+    /// allocated the values that this one stages, so they are added even if that counts some twice.
     fn growing_bytes(&mut self) -> isize {
         let staged = self.node_mut().staged_databases().map(|database| database.memory_bytes());
         staged.sum::<usize>() as isize + thread_dataset_bytes()

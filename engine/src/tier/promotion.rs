@@ -10,8 +10,9 @@ use super::loading::Loaded;
 use crate::node::Node;
 use crate::worker::Worker;
 
-/// A write copies a value in memory for the snapshot that still needs it. So reads may bring back
-/// only this fraction of `maxmemory` of such values per snapshot.
+/// If a running snapshot still needs a value that is in memory, a write must copy it, which takes
+/// more memory. So reads may bring back only this fraction of `maxmemory` of such values per
+/// snapshot.
 const SNAPSHOT_FRACTION: u64 = 4;
 
 impl<N: Node> Worker<N> {

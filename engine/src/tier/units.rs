@@ -1,8 +1,9 @@
 //! Loads cold values for a transaction or script that has begun, and bounds their memory.
 //!
-//! Such a unit cannot be refused, and its locks keep demotion away from its keys. One that changes
-//! many cold values would bring them all into memory. So before each wait for a value, it moves those
-//! that it has loaded first back to the tier. It keeps the latest, which it may well change again.
+//! Such a unit cannot be refused any more, because it would be left half done, and its locks keep
+//! demotion away from its keys. One that changes many cold values would bring them all into memory.
+//! So before each wait for a value, it moves those that it has loaded first back to the tier. It
+//! keeps the latest, which it may well change again.
 
 use std::sync::Arc;
 

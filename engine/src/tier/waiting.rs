@@ -83,8 +83,9 @@ impl<N: Node> Worker<N> {
         purpose: ReadsFor,
     ) -> Flow {
         let previous = self.server_mut().connections_mut().held_mut().take::<HeldReads>(index);
-        // A command that has most of its values needs the few that were demoted while it waited. If
-        // it queued for the budget again, the same could happen again.
+        // A few more of the command's values may have been demoted while it waited. If it queued
+        // for the budget again, that could repeat for ever. So it keeps its reservation if it has
+        // most of its values.
         let is_completing = 2 * reads.unbegun_bytes() < reads.bytes();
         let reservation = match previous {
             Some(held) if is_completing => held.reservation,
@@ -195,7 +196,8 @@ async fn read<N: Node>(
     purpose: ReadsFor,
     mut reservation: Option<Reservation>,
 ) -> HeldReads {
-    // The connection has its remaining input only now.
+    // The connection gets its unprocessed input back only after it is suspended, so reading ahead
+    // cannot start any earlier.
     let mut ahead = worker.borrow_mut().read_ahead_for(index);
     let shared = Arc::clone(&worker.borrow_mut().own_tier().shared);
     if reservation.is_none() {

@@ -212,7 +212,8 @@ impl Execution {
         let precedes_data = must_unlock
             && (demotes || self.commands().take(self.next).any(uses_data))
             && self.remaining().any(uses_data);
-        // These must see the change. Others keep their place, as commands on data may depend on them.
+        // These commands must see the effect of a postponed one, so they are postponed too. Others
+        // keep their place, because commands on data may depend on them.
         let follows_one = !self.postponed.is_empty()
             && matches!(
                 which,
@@ -428,7 +429,8 @@ impl Execution {
                 let admitted = permit.admit(command, handler, context);
                 worker.run_if_short(&admitted, connection.reply_buffer(), None)
             }
-            // It would register a replica that is gone.
+            // Without a connection, REPLCONF would register a replica that is gone, so it is
+            // skipped.
             Handler::Session(SessionCommand::Replconf) if index == ConnectionId::NONE => true,
             Handler::Session(SessionCommand::Time) => {
                 self.time.reply(&mut connection.reply());

@@ -316,7 +316,8 @@ async fn finish<N: Node>(mut unit: Unit<N>, mut execution: Execution, mut step: 
             next_iteration().await;
             since = Ticks::now();
         }
-        // A transaction with other effects fails only for a script, because all else ends by itself.
+        // A transaction that cannot be repeated would fail if it were abandoned. Only a script can
+        // run for ever, so between commands such a transaction continues.
         if unit.is_interrupted() && unit.progress() == Progress::Repeatable {
             return Box::pin(abandon(unit, execution, Stop::Yielded)).await;
         }
@@ -361,7 +362,8 @@ async fn abandon<N: Node>(unit: Unit<N>, mut execution: Execution, stop: Stop) -
     if let Err(error) = result {
         return client.error(Error::exec_abort(&error.0));
     }
-    // Nothing has watched the keys since the transaction began.
+    // The watches ended when the transaction began, so a change since then would go unnoticed. EXEC
+    // therefore replies as if a watched key had changed.
     if !execution.watched.is_empty() {
         return client.reply(|reply| reply.null_array());
     }
@@ -379,7 +381,7 @@ fn must_unlock<N: Node>(unit: &Unit<N>, command: &OwnedCommand) -> bool {
     let spec = command.spec;
     match spec.handler {
         Handler::Node(NodeCommand::Replicaof | NodeCommand::Failover) => true,
-        // The primary's subcommands wait for nothing.
+        // CLUSTER subcommands that come from the primary wait for nothing.
         Handler::Node(NodeCommand::Cluster) => {
             spec.flags.contains(Flags::ADMIN) && !spec.uses_data() && !unit.client.caller.is_primary
         }
@@ -459,7 +461,8 @@ async fn run_in_task<N: Node>(
         }
         Handler::Node(which) => {
             let answer = unit.run_node_command(client.clone(), which, command).await;
-            // Only its own changes apply to a transaction, so that it cannot fail halfway.
+            // Another client's change of users or settings could fail the transaction halfway, so
+            // it adopts only its own.
             if changes_users(which) && !is_user_deleted(&client) {
                 execution.renew_user(&mut unit.client);
             } else if which == NodeCommand::ConfigSet {

@@ -52,8 +52,9 @@ impl LockedKeys {
         self.id
     }
 
-    /// Runs `work` with access to the keys. Units on other keys wait meanwhile, so it must be short. Other
-    /// stripes that it locks are unlocked afterwards.
+    /// Runs `work` with access to the keys. That latches their stripes, so even commands on other
+    /// keys there wait, and `work` must be short. Other stripes that it locks are unlocked
+    /// afterwards.
     pub fn with<H: LockHolder, T>(&self, holder: &mut H, work: impl FnOnce(&mut H) -> T) -> T {
         let locks = holder.keyspace_mut().lock_set();
         let before = locks.enter(&NumberSet::default());
