@@ -187,8 +187,8 @@ impl<N: Node> Client<N> {
         self.enter_late_if(stripes, |_| true).await
     }
 
-    /// Like [`Client::enter_late`], but waits only if `may_write` returns true. That is evaluated with
-    /// the stripes locked, because a function's flags can change until then.
+    /// Like [`Client::enter_late`], but waits only if `may_write` returns true. That is evaluated
+    /// with the stripes locked, because a function's flags can change until then.
     pub async fn enter_late_if(
         &self,
         stripes: NumberSet,
@@ -299,8 +299,8 @@ impl<N: Node> Client<N> {
         propagated.verbatim(self.database, args);
     }
 
-    /// Commits the command's effects, and unlocks the stripes that [`Client::enter`] has locked. Does
-    /// nothing if an enclosing transaction holds them.
+    /// Commits the command's effects, and unlocks the stripes that [`Client::enter`] has locked.
+    /// Does nothing if an enclosing transaction holds them.
     pub fn leave(&self, locked: TaskGuard) {
         if locked.is_owner() {
             let effects = self.end_unit();
@@ -308,8 +308,8 @@ impl<N: Node> Client<N> {
         }
     }
 
-    /// Takes the effects of a unit that still holds its locks, and decides whether its writes may be
-    /// acknowledged. A change of role completes only after it has unlocked.
+    /// Takes the effects of a unit that still holds its locks, and decides whether its writes may
+    /// be acknowledged. A change of role completes only after it has unlocked.
     pub(crate) fn end_unit(&self) -> Effects {
         let effects = self.outcome.effects.take();
         let has_written = self.outcome.has_written.take() || !effects.propagated.is_empty();

@@ -6,8 +6,8 @@
 //!
 //! - continues on [copies](crate::key_copies) of its keys, if it has used only declared ones. It
 //!   starts again if it then needs more;
-//! - is otherwise **interrupted** once the request has waited for `read-conflict-timeout`, and starts
-//!   again.
+//! - is otherwise **interrupted** once the request has waited for `read-conflict-timeout`, and
+//!   starts again.
 //!
 //! A unit that cannot be repeated, or has had [`ATTEMPTS_MAX`] attempts, fails instead of starting
 //! again. A unit that has written is left alone.
@@ -45,8 +45,8 @@ pub enum Requester {
     Client,
     /// Work that can wait, such as expiry.
     Maintenance,
-    /// The scan of a snapshot, an export or an index. It outlasts all attempts of a unit, so it waits
-    /// [`SCAN_TIMEOUTS`] times as long before it interrupts one.
+    /// The scan of a snapshot, an export or an index. It outlasts all attempts of a unit, so it
+    /// waits [`SCAN_TIMEOUTS`] times as long before it interrupts one.
     Scan,
     /// The primary's stream, a change of role, a handover or a snapshot point.
     Node,

@@ -113,7 +113,8 @@ impl<N: Node> Worker<N> {
         self.keyspace().followers.expire_tickets(stripe, self.server().now().wall_ms);
     }
 
-    /// Removes expired keys for at most one time slice, from the free stripes and those of `parked_ref`.
+    /// Removes expired keys for at most one time slice, from the free stripes and those of
+    /// `parked_ref`.
     fn run_active_expiry(&mut self, parked_ref: Option<&ParkedRef>) {
         let is_backlogged = self.pubsub().are_events_backlogged();
         self.cron_mut().expiry_unfinished = is_backlogged;

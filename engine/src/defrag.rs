@@ -44,9 +44,11 @@ const URGENT_SLICE_US_MAX: u64 = 20_000;
 
 /// A worker that evicts checks the heap this often, because the periodic check may be too late.
 const CHECK_MS: u64 = 10;
-/// The waste counts as changed if it differs from that before the last pass by more than this fraction.
+/// The waste counts as changed if it differs from that before the last pass by more than this
+/// fraction.
 const CHANGE_FRACTION: usize = 10;
-/// An urgent pass is repeated if it has moved more than one allocation for this many that it has left in place.
+/// An urgent pass is repeated if it has moved more than one allocation for this many that it has
+/// left in place.
 const MISSES_PER_HIT: u64 = 16;
 
 /// One worker's running defragmentation pass, and when its next may start.
@@ -210,7 +212,8 @@ impl<N: Node> Worker<N> {
         if !self.is_defrag_urgent(ringfort_heap::usage()) {
             return;
         }
-        // The pages that the pass has emptied would otherwise look like waste that it cannot remove.
+        // The pages that the pass has emptied would otherwise look like waste that it cannot
+        // remove.
         ringfort_heap::schedule_all_pages();
         let is_purged = ringfort_server::memory::purge_for(URGENT_SLICE_US_MAX);
         let after = self.keyspace().stats.defrag;

@@ -36,7 +36,8 @@ pub struct Context {
     pub must_run: bool,
 }
 
-/// How the attempt to run a command has ended. Unless it is done, it has no reply and is not counted.
+/// How the attempt to run a command has ended. Unless it is done, it has no reply and is not
+/// counted.
 pub(crate) enum Attempted {
     Done,
     Blocked(Wait),
@@ -232,8 +233,8 @@ impl<N: Node> Worker<N> {
         Attempted::Done
     }
 
-    /// Ends the attempt of a long command, or repeats it if it cannot become a job or has only asked
-    /// for a limit on its [`growth`].
+    /// Ends the attempt of a long command, or repeats it if it cannot become a job or has only
+    /// asked for a limit on its [`growth`].
     #[cold]
     fn give_up(
         &mut self,

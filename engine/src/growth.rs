@@ -8,7 +8,8 @@ use crate::node::Node;
 use crate::tier::WorkerTier;
 use crate::worker::Worker;
 
-/// An index may exceed `maxmemory` by this fraction, because its size varies when it is built again.
+/// An index may exceed `maxmemory` by this fraction, because its size varies when it is built
+/// again.
 const REBUILD_FRACTION: u64 = 16;
 
 /// Whether a background task may add data under `maxmemory`.

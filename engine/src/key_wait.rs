@@ -380,8 +380,9 @@ impl<N: Node> Worker<N> {
         Ok(())
     }
 
-    /// Returns the result of loading a blocked client's values. While they are being read, fails with
-    /// its stripes, as for a lock. The end of a read causes an iteration, and so another attempt.
+    /// Returns the result of loading a blocked client's values. While they are being read, fails
+    /// with its stripes, as for a lock. The end of a read causes an iteration, and so another
+    /// attempt.
     fn hold_if_reading(
         &mut self,
         blocked: &Blocked,

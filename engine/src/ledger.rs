@@ -1,7 +1,8 @@
 //! The memory ledger: the named accounts whose sum is compared with `maxmemory`.
 //!
 //! Only an account can cause eviction. Other memory, such as that of a running command or the old
-//! values that a snapshot still needs, would not be freed by evicting keys. It has limits of its own.
+//! values that a snapshot still needs, would not be freed by evicting keys. It has limits of its
+//! own.
 //!
 //! A value counts once for each key that has it, even if COPY has shared its memory. So data that
 //! fits a node also fits its replica, and fits after a restart.
@@ -15,8 +16,8 @@ use ringfort_store::thread_dataset_bytes;
 use crate::node::Node;
 use crate::worker::Worker;
 
-/// An estimate of the node's own allocations after startup, such as the statistics of a few commands.
-/// A larger one would take room from the keys of a small cache.
+/// An estimate of the node's own allocations after startup, such as the statistics of a few
+/// commands. A larger one would take room from the keys of a small cache.
 const LATER_BYTES: u64 = 16 << 10;
 const LATER_BYTES_PER_WORKER: u64 = 16 << 10;
 
@@ -32,7 +33,8 @@ pub struct Ledger {
     pub overhead: u64,
     /// Connections with their buffers, transactions, watches and subscriptions.
     pub clients: u64,
-    /// The sources of scripts and functions, the catalog of search, and the table of client-side caching.
+    /// The sources of scripts and functions, the catalog of search, and the table of client-side
+    /// caching.
     pub caches: u64,
     /// The rest of the replication log, which lagging replicas need. It does not count.
     pub lagging_log: u64,
@@ -45,7 +47,8 @@ impl Ledger {
         self.keys + self.indexes + self.backlog + self.overhead + self.bytes_of_readers()
     }
 
-    /// Returns the balance of the accounts that reads can raise. Only a write evicts keys for those.
+    /// Returns the balance of the accounts that reads can raise. Only a write evicts keys for
+    /// those.
     #[inline]
     pub(crate) fn bytes_of_readers(&self) -> u64 {
         self.clients + self.caches
@@ -108,8 +111,8 @@ impl<N: Node> Worker<N> {
             .store((shared.server.fixed_bytes() + later_bytes) as i64, Relaxed);
     }
 
-    /// Returns the node's balances. This worker's part is current. The others' parts are as of their
-    /// last iteration.
+    /// Returns the node's balances. This worker's part is current. The others' parts are as of
+    /// their last iteration.
     #[inline]
     pub fn ledger(&self) -> Ledger {
         self.publish_balances();

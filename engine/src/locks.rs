@@ -32,7 +32,8 @@ pub use tasks::{
     writes_settled,
 };
 
-/// A worker that holds the locks of one atomic unit. Dropping it commits the unit, and then unlocks.
+/// A worker that holds the locks of one atomic unit. Dropping it commits the unit, and then
+/// unlocks.
 pub type Locked<'a, N> = StripeGuard<'a, Worker<N>>;
 
 impl<N: Node> LockHolder for Worker<N> {
@@ -57,8 +58,8 @@ impl<N: Node> LockHolder for Worker<N> {
     }
 }
 
-/// Ends a command, like dropping its guard. A very long write is logged only once its input has been
-/// freed, which saves a third copy. Its stripe stays locked until [`Worker::unlock_kept`].
+/// Ends a command, like dropping its guard. A very long write is logged only once its input has
+/// been freed, which saves a third copy. Its stripe stays locked until [`Worker::unlock_kept`].
 #[inline(always)]
 pub fn end_command<N: Node>(mut worker: Locked<N>) {
     if worker.keyspace().propagated.has_reference() && !worker.keyspace().lock_set().holds_latch() {
@@ -85,8 +86,8 @@ pub struct StripeWaits {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Retry {
     pub needs_exclusive: bool,
-    /// Reservations cover neither the exclusive lock nor a script's undeclared keys, so a unit could
-    /// starve. After a long wait, it locks all stripes at its next conflict.
+    /// Reservations cover neither the exclusive lock nor a script's undeclared keys, so a unit
+    /// could starve. After a long wait, it locks all stripes at its next conflict.
     pub is_starving: bool,
 }
 
@@ -490,8 +491,8 @@ impl<N: Node> Worker<N> {
         Some(Ok(TaskGuard::park(worker, *stripes)))
     }
 
-    /// Runs `work` on the stripes of `parked_ref`, and logs its writes. Blocked clients are not served
-    /// until the stripes are unlocked.
+    /// Runs `work` on the stripes of `parked_ref`, and logs its writes. Blocked clients are not
+    /// served until the stripes are unlocked.
     pub fn inside<T>(
         &mut self,
         parked_ref: &ParkedRef,

@@ -1,7 +1,7 @@
 //! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::ledger`] defines which
 //! memory counts, [`super::allowance`] when it is added up, and
-//! [`ringfort_core::maintenance::eviction`] selects the keys. With a [tier](crate::tier), both are a
-//! last resort.
+//! [`ringfort_core::maintenance::eviction`] selects the keys. With a [tier](crate::tier), both are
+//! a last resort.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -47,15 +47,16 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Starts to evict for loaded data, or for a changed limit or policy. Call it on one worker, once
-    /// all have the data or the new configuration.
+    /// Starts to evict for loaded data, or for a changed limit or policy. Call it on one worker,
+    /// once all have the data or the new configuration.
     pub fn enforce_maxmemory(&mut self) {
         self.measure_slow_accounts();
         self.cron_mut().request_eviction();
         self.evict_if_over_memory();
     }
 
-    /// Notes that this worker's writes so far need no eviction, so that no later excess counts as theirs.
+    /// Notes that this worker's writes so far need no eviction, so that no later excess counts as
+    /// theirs.
     pub(crate) fn settle_eviction(&mut self) {
         self.cron_mut().checked_changes = self.keyspace().stats.dirty;
         self.cron_mut().owes_eviction = false;
@@ -328,7 +329,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Evicts a bounded number of keys, until `bytes` are free. Returns the bytes, if it evicted any.
+    /// Evicts a bounded number of keys, until `bytes` are free. Returns the bytes, if it evicted
+    /// any.
     pub(crate) fn evict_step(&mut self, victims: Victims, bytes: usize) -> Option<usize> {
         let now = self.server().now().wall_ms;
         let mut worker = self.guard();

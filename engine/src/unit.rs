@@ -4,10 +4,11 @@
 //! node. One that began with all stripes **narrows** its locks before it first yields.
 //!
 //! A script may need a key that another unit has locked. It is then rolled back, unless it is
-//! [`Exclusive`]. That one **widens**: it waits for all stripes while it holds its keys. This cannot
-//! deadlock, because no other unit waits while it holds any.
+//! [`Exclusive`]. That one **widens**: it waits for all stripes while it holds its keys. This
+//! cannot deadlock, because no other unit waits while it holds any.
 //!
-//! A unit that has not written may lose its locks at any await; see [`conflicts`](crate::conflicts).
+//! A unit that has not written may lose its locks at any await; see
+//! [`conflicts`](crate::conflicts).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -160,8 +161,8 @@ impl<N: Node> UnitState<N> {
 }
 
 impl<N: Node> Unit<N> {
-    /// Creates a unit that keeps its locks until its end, unless it is [allowed](Unit::allow_yielding)
-    /// to give them up.
+    /// Creates a unit that keeps its locks until its end, unless it is
+    /// [allowed](Unit::allow_yielding) to give them up.
     pub fn new(client: &Client<N>, locks: Locks) -> Self {
         let worker = &mut *client.worker.borrow_mut();
         let first_stripes = matches!(locks, Locks::Keys(_)).then(|| locks.stripes(worker));
@@ -307,7 +308,8 @@ impl<N: Node> Unit<N> {
         self.state.locks.replace(Some(locks));
     }
 
-    /// Locks all stripes, for good. The unit must be [`Exclusive`]. It gives up if it is interrupted.
+    /// Locks all stripes, for good. The unit must be [`Exclusive`]. It gives up if it is
+    /// interrupted.
     pub(crate) async fn widen(&mut self) {
         self.note_other_keys();
         let own = self.stripes();
@@ -361,8 +363,8 @@ impl<N: Node> Unit<N> {
         reply
     }
 
-    /// Sends the unit's messages and events so far. It must hold all stripes, so that no receiver can
-    /// read what it has yet to write.
+    /// Sends the unit's messages and events so far. It must hold all stripes, so that no receiver
+    /// can read what it has yet to write.
     pub(crate) fn send_effects_early(&self) {
         let worker = &mut *self.client.worker.borrow_mut();
         let events = &mut self.client.effects().events;

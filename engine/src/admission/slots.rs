@@ -132,8 +132,8 @@ impl<N: Node> Worker<N> {
     /// Like [`Worker::check_slots`]. In a slot that is being migrated key by key (SETSLOT and
     /// MIGRATE), it also fails with ASK or TRYAGAIN if some keys are on the other node.
     ///
-    /// The first command runs in `database`. The keys are not examined if their stripe is not locked:
-    /// the code that runs the commands locks it and checks again.
+    /// The first command runs in `database`. The keys are not examined if their stripe is not
+    /// locked: the code that runs the commands locks it and checks again.
     #[cold]
     pub(super) fn check_keys<'a>(
         &self,

@@ -1,4 +1,5 @@
-//! The stripe locks of tasks, which stay locked across awaits, and the functions that wait for them.
+//! The stripe locks of tasks, which stay locked across awaits, and the functions that wait for
+//! them.
 
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::{LockedKeys, ParkedRef, ParkedStripes};

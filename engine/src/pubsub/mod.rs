@@ -1,7 +1,7 @@
 //! Publishing: PUBLISH, SPUBLISH and keyspace events.
 //!
-//! A message goes from the publisher's worker into the inbox of every worker with subscribers, which
-//! encodes it once per protocol. The registries and ordering rules are in
+//! A message goes from the publisher's worker into the inbox of every worker with subscribers,
+//! which encodes it once per protocol. The registries and ordering rules are in
 //! [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands belong to the node.
 
 mod backlog;
@@ -57,7 +57,8 @@ impl PubSub {
         &self.directory
     }
 
-    /// Returns whether this worker's last events or messages have found the [`MessageBacklog`] full.
+    /// Returns whether this worker's last events or messages have found the [`MessageBacklog`]
+    /// full.
     #[inline]
     pub(crate) fn are_events_backlogged(&self) -> bool {
         self.are_events_backlogged
@@ -144,8 +145,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Sends a message to its subscribers on this node, and returns their number. `forward` passes it
-    /// on to other nodes, whose subscribers then see the channel's messages in the same order.
+    /// Sends a message to its subscribers on this node, and returns their number. `forward` passes
+    /// it on to other nodes, whose subscribers then see the channel's messages in the same order.
     pub fn publish(
         &mut self,
         kind: SubscriptionKind,

@@ -175,8 +175,8 @@ impl Compiled {
     }
 
     /// Prepares the call of a stateless function of `all`, and takes the interpreter for it. Also
-    /// returns the library's tables. Returns `None` if the function's library could not be loaded, for example for lack of
-    /// memory.
+    /// returns the library's tables. Returns `None` if the function's library could not be loaded,
+    /// for example for lack of memory.
     pub fn begin_function(
         &mut self,
         name: &str,

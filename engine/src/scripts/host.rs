@@ -93,15 +93,16 @@ pub struct ScriptState {
     /// holds all stripes or is [`Exclusive`].
     pub undo: Option<Undo>,
     pub exclusive: Option<Exclusive>,
-    /// Whether it runs in a worker's copy of a library with tables. It must then stay able to restart.
+    /// Whether it runs in a worker's copy of a library with tables. It must then stay able to
+    /// restart.
     pub uses_copied_library: bool,
     /// Set while the script is being aborted and rolled back.
     pub restart: Option<Restart>,
     /// The undeclared keys that it has used while it held whole stripes. `None` once it has called
     /// a command that concerns the whole node.
     pub other_keys: Option<Vec<Fingerprint>>,
-    /// Whether it has read a key that it has locked [late](LATE_MS). It must then not write, because
-    /// its expiry times would be too early.
+    /// Whether it has read a key that it has locked [late](LATE_MS). It must then not write,
+    /// because its expiry times would be too early.
     pub has_late_keys: bool,
     /// Whether an undeclared key that it has used [depends on the time](has_times).
     pub has_timed_keys: bool,
@@ -130,7 +131,8 @@ impl ScriptState {
         !self.has_written && self.admission.is_none() && !allows_oom
     }
 
-    /// Has a function that has just ended start again, if it has used an outdated copy of its library.
+    /// Has a function that has just ended start again, if it has used an outdated copy of its
+    /// library.
     pub(super) fn note_library_stateful(&mut self) {
         let is_killed = self.running.as_ref().is_some_and(|running| running.is_killed());
         if self.uses_copied_library && !is_killed {
@@ -240,8 +242,8 @@ impl<N: Node> ScriptHost<'_, N> {
             let locked =
                 worker.add_keys(&stripes, command.keys(), self.narrowed.map(|own| own.id()));
             match locked {
-                // The stripes' holders never wait, so spinning is brief. A script that has just begun is
-                // cheaper to roll back than to suspend.
+                // The stripes' holders never wait, so spinning is brief. A script that has just
+                // begun is cheaper to roll back than to suspend.
                 Err(Refusal::Busy | Refusal::Parked)
                     if self.narrowed.is_some() || self.progress.undo.is_none() =>
                 {
@@ -286,8 +288,8 @@ impl<N: Node> ScriptHost<'_, N> {
         if count > LOCKED_KEYS_MAX { Err(self.ask_for_all_stripes()) } else { Ok(()) }
     }
 
-    /// Whether an undeclared key of `command` is in a slot that has been handed over while the script
-    /// ran. A handover waits only for the units that have locked its slots.
+    /// Whether an undeclared key of `command` is in a slot that has been handed over while the
+    /// script ran. A handover waits only for the units that have locked its slots.
     fn has_lost_slot(&self, command: &Command) -> bool {
         let Some(kept) = self.progress.first_stripes else { return false };
         let is_lost = |slot: Slot| {
@@ -298,8 +300,8 @@ impl<N: Node> ScriptHost<'_, N> {
         self.worker.is_clustered() && command.keys().map(slot_of).any(is_lost)
     }
 
-    /// Ends a script that has changed nothing, if its own slot has moved since it began. An error of
-    /// one of its commands would reach the application, whereas clients follow a redirection.
+    /// Ends a script that has changed nothing, if its own slot has moved since it began. An error
+    /// of one of its commands would reach the application, whereas clients follow a redirection.
     #[cold]
     fn redirect(&mut self) -> bool {
         let progress = &mut *self.progress;
@@ -375,7 +377,8 @@ impl<N: Node> ScriptHost<'_, N> {
             if progress.out_of_memory && spec.flags.contains(Flags::DENYOOM) {
                 return Err(Error::OUT_OF_MEMORY);
             }
-            // Any write takes memory if its value is cold. Only the declared keys have been checked.
+            // Any write takes memory if its value is cold. Only the declared keys have been
+            // checked.
             if progress.out_of_memory && writes && cold::value_keys(&command).next().is_some() {
                 worker.check_tier_disk()?;
             }
@@ -516,7 +519,8 @@ impl<N: Node> ScriptHost<'_, N> {
         HostCallStatus::Never
     }
 
-    /// Checks and runs a command, or hands it to the script's task. The script's keys are accessible.
+    /// Checks and runs a command, or hands it to the script's task. The script's keys are
+    /// accessible.
     #[inline(always)]
     fn admit_and_run(
         &mut self,

@@ -5,10 +5,10 @@
 //! therefore loaded into one more interpreter ([`StatefulLibraries`]), which the
 //! [exclusive](ringfort_store::Exclusive) unit borrows.
 //!
-//! A library with local tables is stateless until a call has written to one, which is checked at the
-//! end of each call. If that call has used a worker's copy, it is rolled back and repeated in the
-//! shared interpreter, whose tables are still as they were loaded. So a call that could not be rolled
-//! back uses that interpreter from the start.
+//! A library with local tables is stateless until a call has written to one, which is checked at
+//! the end of each call. If that call has used a worker's copy, it is rolled back and repeated in
+//! the shared interpreter, whose tables are still as they were loaded. So a call that could not be
+//! rolled back uses that interpreter from the start.
 
 use std::sync::{Arc, Mutex};
 

@@ -2,11 +2,11 @@
 //!
 //! 1. A script runs on the worker that received it, with its declared keys locked ([`start`]). It
 //!    locks other keys as it uses them.
-//! 2. If it needs a key that it cannot lock now, it is rolled back ([`undo`](super::undo)), waits for
-//!    that key and starts again. If it needs the whole node, or keeps failing, it starts again with
-//!    all stripes locked.
-//! 3. A script that runs for longer than a time slice becomes a task ([`Unit`]). It yields after each
-//!    slice, so that its worker can serve other connections.
+//! 2. If it needs a key that it cannot lock now, it is rolled back ([`undo`](super::undo)), waits
+//!    for that key and starts again. If it needs the whole node, or keeps failing, it starts again
+//!    with all stripes locked.
+//! 3. A script that runs for longer than a time slice becomes a task ([`Unit`]). It yields after
+//!    each slice, so that its worker can serve other connections.
 //! 4. That task also runs the commands that are long, involve other workers or need the client's
 //!    connection, while the script is suspended.
 

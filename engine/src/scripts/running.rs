@@ -43,7 +43,8 @@ pub struct RunningScript {
     pub is_busy: AtomicBool,
     /// SCRIPT KILL or FUNCTION KILL waits for the script's end. Set before it looks the script up.
     pub is_awaited: AtomicBool,
-    /// The frozen clock of a script that cannot restart. It may still need any key that expires later.
+    /// The frozen clock of a script that cannot restart. It may still need any key that expires
+    /// later.
     pub keeps_from_ms: AtomicI64,
     pub fate: KillState,
 }
@@ -93,8 +94,8 @@ impl RunningScript {
         if self.is_function { BUSY_FUNCTION } else { BUSY_EVAL }
     }
 
-    /// Kills the script for SCRIPT KILL or, if `functions` is set, FUNCTION KILL. Fails if it or its
-    /// transaction has written, or if it came from the primary, or is of the other kind.
+    /// Kills the script for SCRIPT KILL or, if `functions` is set, FUNCTION KILL. Fails if it or
+    /// its transaction has written, or if it came from the primary, or is of the other kind.
     pub fn kill(&self, functions: bool) -> Result<(), Error> {
         if self.by_primary {
             return Err(Error::new(

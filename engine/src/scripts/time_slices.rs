@@ -302,7 +302,8 @@ impl<N: Node> Worker<N> {
     }
 
     /// Looks up the script with this digest, and has interpreter `index` compile it if necessary.
-    /// `text` is the source from EVAL, which is added to the cache if new. Returns the script's flags.
+    /// `text` is the source from EVAL, which is added to the cache if new. Returns the script's
+    /// flags.
     fn compile_script(
         &mut self,
         index: usize,
@@ -329,8 +330,8 @@ impl<N: Node> Worker<N> {
     }
 
     /// Fails if a script with these declared flags may not run now. `reads_only` marks an `_RO`
-    /// command. Otherwise returns true if the script's allocating commands must be rejected for lack
-    /// of memory.
+    /// command. Otherwise returns true if the script's allocating commands must be rejected for
+    /// lack of memory.
     fn admit_script(
         &self,
         request: &Request,
@@ -366,7 +367,8 @@ impl<N: Node> Worker<N> {
     }
 
     /// Runs a script until it ends or yields, and rolls it back if it must start again. The caller
-    /// records its effects. Its keys must be accessible, unless it passes their guard as `narrowed`.
+    /// records its effects. Its keys must be accessible, unless it passes their guard as
+    /// `narrowed`.
     pub(crate) fn step(
         &mut self,
         run: &mut ScriptRun,

@@ -2,9 +2,9 @@
 //! written to a table in its worker's copy of a function library.
 //!
 //! Before the script first changes a key, the key's entry is copied; the copy shares the parts of
-//! large collections. A rollback restores these copies and drops the propagated commands, events and
-//! messages since the first write. None of them has left the worker yet, so the script can restart as
-//! if it had never run.
+//! large collections. A rollback restores these copies and drops the propagated commands, events
+//! and messages since the first write. None of them has left the worker yet, so the script can
+//! restart as if it had never run.
 
 use ahash::HashMap;
 use ringfort_commands::table::{Command, OtherDatabase};
@@ -24,8 +24,9 @@ pub struct Undo {
     bytes: usize,
     /// The size of the large collections among `entries`, which share their parts.
     shared_bytes: usize,
-    /// The index in `entries` of each key after the first [`SEARCHED_ENTRIES`], by its database and hash.
-    /// It is created late, because seeding a table writes to a counter that all threads share.
+    /// The index in `entries` of each key after the first [`SEARCHED_ENTRIES`], by its database and
+    /// hash. It is created late, because seeding a table writes to a counter that all threads
+    /// share.
     known: Option<HashMap<(usize, u64), usize>>,
     /// The numbers of propagated commands and of keyspace events before the script's first write or
     /// message. `None` until then.
@@ -61,15 +62,16 @@ impl UndoEntry {
 /// Most scripts change fewer keys than this, and a linear search is cheaper than a hash table.
 const SEARCHED_ENTRIES: usize = 16;
 
-/// Entries of more than this many bytes are not copied to a script's undo log, unless they share their
-/// parts. A script that would change one has to become [`Exclusive`](ringfort_store::Exclusive), and
-/// then needs no undo log.
+/// Entries of more than this many bytes are not copied to a script's undo log, unless they share
+/// their parts. A script that would change one has to become
+/// [`Exclusive`](ringfort_store::Exclusive), and then needs no undo log.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
 /// A script whose undo log would exceed this size does the same.
 const LOG_BYTES_MAX: usize = 4 << 20;
 
-/// Likewise for the collections that share their parts. A typical write copies only one or two parts.
+/// Likewise for the collections that share their parts. A typical write copies only one or two
+/// parts.
 const SHARED_BYTES_MAX: usize = 16 << 20;
 
 fn shares_parts(entry: EntryRef) -> bool {
@@ -113,8 +115,8 @@ impl Undo {
         });
     }
 
-    /// Saves the entries that a script's key command may change in the undo log. Call this before the
-    /// command, with its keys locked. Returns false if the command could not be undone.
+    /// Saves the entries that a script's key command may change in the undo log. Call this before
+    /// the command, with its keys locked. Returns false if the command could not be undone.
     pub fn prepare<N: Node>(
         &mut self,
         worker: &Worker<N>,

@@ -1,8 +1,8 @@
 //! Allocates the file system's blocks for the tier's places (the ranges of its file that each hold
 //! one segment), and returns those that it no longer needs.
 //!
-//! Only the writing thread does this. So if a free place is taken while its blocks are being released,
-//! its write comes afterwards, and allocates them again.
+//! Only the writing thread does this. So if a free place is taken while its blocks are being
+//! released, its write comes afterwards, and allocates them again.
 
 use std::collections::BTreeSet;
 use std::io;

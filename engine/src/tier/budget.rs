@@ -14,8 +14,8 @@ pub(super) struct ReadBudget {
     small: Account,
     /// Large commands queue separately from the others, which they would otherwise delay.
     large: Account,
-    /// For the large commands of transactions and scripts. They wait with their locks, so they must not
-    /// queue behind a connection, which may be waiting for those.
+    /// For the large commands of transactions and scripts. They wait with their locks, so they must
+    /// not queue behind a connection, which may be waiting for those.
     pub large_in_units: Account,
     /// For commands that have their values and wait for something else, which may take long.
     pub waiting: Account,

@@ -4,13 +4,13 @@
 //! its limit.
 //!
 //! For the memory's sake, keys are evicted or writes refused only if the tier is full, or the keys
-//! themselves fill the memory. Evicting a cold key frees so little that any other cause, such as the
-//! replies to slow clients, would empty the node. A tier that fails or stays blocked is no reason to
-//! delete keys either; see [`super::backpressure`].
+//! themselves fill the memory. Evicting a cold key frees so little that any other cause, such as
+//! the replies to slow clients, would empty the node. A tier that fails or stays blocked is no
+//! reason to delete keys either; see [`super::backpressure`].
 //!
 //! Unlike eviction, this also runs on replicas, during loads and while writes are paused. Only one
-//! worker can reach the databases that it is **staging** for a load or an import, so the others rely
-//! on it when they have found nothing themselves.
+//! worker can reach the databases that it is **staging** for a load or an import, so the others
+//! rely on it when they have found nothing themselves.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -125,7 +125,8 @@ impl WorkerTier {
         (!self.is_behind()).then_some(Next::End)
     }
 
-    /// Tells the other workers whether this one, which `has_staged` databases or not, demotes there.
+    /// Tells the other workers whether this one, which `has_staged` databases or not, demotes
+    /// there.
     fn publish_staging(&mut self, has_staged: bool) {
         let state = &mut self.demotion;
         let is_staging = has_staged && state.rest.is_none();
@@ -144,8 +145,8 @@ impl<N: Node> Worker<N> {
         self.tier().is_some_and(WorkerTier::prevents_eviction)
     }
 
-    /// Notes that eviction has made room for `bytes` of new data, which may be movable. That can end
-    /// eviction until the next pass, so the node must be within its limit.
+    /// Notes that eviction has made room for `bytes` of new data, which may be movable. That can
+    /// end eviction until the next pass, so the node must be within its limit.
     pub(crate) fn note_room_made(&mut self, bytes: isize) {
         if let Some(tier) = self.tier_mut() {
             tier.demotion.note_added(bytes.max(0) as u64);

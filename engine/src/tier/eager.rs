@@ -1,4 +1,5 @@
-//! Paces an **eager** tier, which takes every value whatever the memory, so that tests meet cold ones.
+//! Paces an **eager** tier, which takes every value whatever the memory, so that tests meet cold
+//! ones.
 
 use ringfort_core::maintenance::demotion::DemotionPass;
 use ringfort_net::clock::monotonic_us;

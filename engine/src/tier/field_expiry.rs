@@ -40,8 +40,8 @@ struct ExpiringHash {
 }
 
 impl<N: Node> Worker<N> {
-    /// Starts to load a batch of hashes with fields that expired before `now`, from the free stripes
-    /// and those of `parked_ref`.
+    /// Starts to load a batch of hashes with fields that expired before `now`, from the free
+    /// stripes and those of `parked_ref`.
     pub(crate) fn load_expiring_hashes(&mut self, parked_ref: Option<&ParkedRef>, now: i64) {
         let Some(tier) = self.tier() else { return };
         if tier.field_expiry.is_loading || tier.backpressure.delays_expiry(tier.shared.tier()) {

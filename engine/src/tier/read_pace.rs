@@ -1,7 +1,7 @@
 //! Limits the reads that end in one event loop iteration.
 //!
-//! Each one resumes a command, whose client soon sends the next. Without a limit, those clients form
-//! one large batch, and a command that needs no disk waits for all of it.
+//! Each one resumes a command, whose client soon sends the next. Without a limit, those clients
+//! form one large batch, and a command that needs no disk waits for all of it.
 
 /// The limit after a short iteration. A lower one costs throughput, because fewer replies and reads
 /// share a system call.

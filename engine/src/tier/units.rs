@@ -22,8 +22,8 @@ use crate::scripts::Reports;
 use crate::unit::Unit;
 use crate::worker::Worker;
 
-/// On a full node, a unit keeps this fraction of `maxmemory` of the values that it has changed, but at
-/// least [`LARGE_BYTES`].
+/// On a full node, a unit keeps this fraction of `maxmemory` of the values that it has changed, but
+/// at least [`LARGE_BYTES`].
 const KEPT_FRACTION: u64 = 16;
 
 /// A unit lets other clients run after it has moved this much, or examined this many keys.
@@ -100,8 +100,8 @@ impl<N: Node> Worker<N> {
         Next::Continue
     }
 
-    /// Demotes the locked `key` in all databases, because MOVE or SWAPDB may have taken its value to
-    /// another one. Returns the bytes that this has freed.
+    /// Demotes the locked `key` in all databases, because MOVE or SWAPDB may have taken its value
+    /// to another one. Returns the bytes that this has freed.
     fn demote_named(&mut self, key: Fingerprint, shared: &SharedTier) -> usize {
         let sizes = self.settings().tier.value_sizes.clone();
         let mut scratch = Vec::new();

@@ -40,8 +40,8 @@ const COMMANDS_PER_CHECK: usize = 4;
 pub(super) enum Step {
     Done,
     TimeIsUp,
-    /// The command [`Execution::stopped_at`] is long, or one that concerns the node. In a task, it may
-    /// also be any script.
+    /// The command [`Execution::stopped_at`] is long, or one that concerns the node. In a task, it
+    /// may also be any script.
     NeedsTask,
 }
 
@@ -75,8 +75,8 @@ pub(super) struct Execution {
     postponed: Vec<Postponed>,
     /// The reply before the last stop, in parts of a size that can be sent at once.
     parts: Vec<Vec<u8>>,
-    /// How much the reply may still grow under the client's output limit. Once it has exceeded that,
-    /// the transaction runs to its end without a reply, and the client is disconnected.
+    /// How much the reply may still grow under the client's output limit. Once it has exceeded
+    /// that, the transaction runs to its end without a reply, and the client is disconnected.
     room_bytes: Option<usize>,
     /// `None` if there were no monitors when the transaction began.
     feed: Option<Box<MonitorFeed>>,
@@ -200,8 +200,8 @@ impl Execution {
         starts_again && !std::mem::replace(&mut self.has_promoted, true)
     }
 
-    /// Postpones the command at which the transaction has stopped, if it would otherwise separate two
-    /// commands on data, or demote a primary before one. Returns whether it has.
+    /// Postpones the command at which the transaction has stopped, if it would otherwise separate
+    /// two commands on data, or demote a primary before one. Returns whether it has.
     pub fn postpone(&mut self, must_unlock: bool, is_replica: bool) -> bool {
         use NodeCommand::{ClientKill, Cluster, ConfigRewrite, Failover, Info, Replicaof, Role};
         let spec = self.stopped_at().spec;
@@ -248,7 +248,8 @@ impl Execution {
         self.contents.writes() && !self.is_aborted
     }
 
-    /// Returns the keys that the transaction keeps while it is suspended, or `None` for all stripes.
+    /// Returns the keys that the transaction keeps while it is suspended, or `None` for all
+    /// stripes.
     pub fn key_set<N: Node>(&self, worker: &Worker<N>) -> Option<KeySet> {
         let keys = self.commands().flat_map(|command| command.keys()).chain(self.watched.keys());
         let keys = (!self.contents.needs_node).then(|| worker.key_set(keys))?;
@@ -303,8 +304,8 @@ impl Execution {
         self.user = client.restricted_user().cloned();
     }
 
-    /// Admits the transaction, whose keys are locked, and ends its watches. `role` is the result of a
-    /// check over which a cluster redirection takes precedence.
+    /// Admits the transaction, whose keys are locked, and ends its watches. `role` is the result of
+    /// a check over which a cluster redirection takes precedence.
     #[inline]
     pub fn begin<N: Node>(
         &mut self,
@@ -326,8 +327,8 @@ impl Execution {
         role
     }
 
-    /// Continues after a change of role, for which the transaction has unlocked. The slots may belong
-    /// to another node by now.
+    /// Continues after a change of role, for which the transaction has unlocked. The slots may
+    /// belong to another node by now.
     pub fn begin_second_part<N: Node>(&mut self, worker: &Worker<N>, caller: Caller) {
         self.now = worker.server().now().wall_ms;
         self.permit = None;

@@ -1,8 +1,8 @@
 //! EXEC: locks the transaction's keys, then runs its commands in order ([`execution`]).
 //!
-//! Most commands and scripts run at once. If they take long, or a command needs a task, the rest runs
-//! as a [`Unit`]. A transaction with a command that concerns the whole node is a task from the start,
-//! and locks all stripes.
+//! Most commands and scripts run at once. If they take long, or a command needs a task, the rest
+//! runs as a [`Unit`]. A transaction with a command that concerns the whole node is a task from the
+//! start, and locks all stripes.
 //!
 //! A change of the node's role or cluster waits for work that needs those locks, so the transaction
 //! must unlock for it. No other client writes meanwhile. Such a command never runs between two
@@ -183,8 +183,8 @@ fn start_with_all<N: Node>(
     transaction: Transaction,
     contents: Contents,
 ) -> Flow {
-    // Sentinels begin with REPLICAOF, which must not wait for running commands. The transaction locks
-    // all stripes after it.
+    // Sentinels begin with REPLICAOF, which must not wait for running commands. The transaction
+    // locks all stripes after it.
     let session = connection.session();
     let is_allowed = |command: Command| {
         let check = |user| worker.server().check_permissions(user, &command, session.database);
@@ -376,7 +376,8 @@ async fn abandon<N: Node>(unit: Unit<N>, mut execution: Execution, stop: Stop) -
     }
 }
 
-/// Whether `command` changes the node's role or its cluster, and so waits for work that needs locks.
+/// Whether `command` changes the node's role or its cluster, and so waits for work that needs
+/// locks.
 fn must_unlock<N: Node>(unit: &Unit<N>, command: &OwnedCommand) -> bool {
     let spec = command.spec;
     match spec.handler {
