@@ -37,6 +37,7 @@ mod subscriptions;
 mod topology;
 mod tracking;
 mod transactions;
+mod undeclared_keys;
 mod upstream;
 mod upstreams;
 mod wait;

@@ -25,6 +25,10 @@ pub const UNKNOWN_OUTCOME: &str = "the command may or may not have run";
 const PATTERNS_WHILE_MOVING: &str = "ERR SORT cannot use patterns while its slot is moving. Try \
                                      again when PROXY SLOTS shows that the move has ended";
 
+const SCRIPT_WHILE_MOVING: &str = "ERR a script that may use undeclared keys cannot run while its \
+                                   slot is moving. Try again when PROXY SLOTS shows that the move \
+                                   has ended";
+
 pub struct PendingRetry {
     pub due_us: u64,
     pub kind: UpstreamKind,
@@ -300,6 +304,12 @@ impl Proxy {
                     if has_pattern_keys(&again.command) =>
                 {
                     let reason = PATTERNS_WHILE_MOVING.to_owned();
+                    self.retry_later(PendingRetry { reason, ..again });
+                }
+                RouteDecision::Move(from, to) | RouteDecision::SourceOnly(from, to)
+                    if self.may_miss_undeclared_keys(&again.command, from, to) =>
+                {
+                    let reason = SCRIPT_WHILE_MOVING.to_owned();
                     self.retry_later(PendingRetry { reason, ..again });
                 }
                 RouteDecision::Move(from, to) if again.to == RetryTarget::Source => {

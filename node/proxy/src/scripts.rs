@@ -8,6 +8,7 @@ use ringfort_commands::table::{Handler, NodeCommand, OwnedCommand, ScriptCommand
 use ringfort_resp::Value;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number::hex;
+use ringfort_routing::groups::{Group, Slot};
 use ringfort_server::lock;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::tasks::on_all_workers;
@@ -15,6 +16,8 @@ use sha1::{Digest, Sha1};
 
 use super::answer::each_command;
 use super::queries::{any_of, ask_each, primaries, primaries_and_replicas, write};
+use super::routing::RoutingTable;
+use super::undeclared_keys::uses_only_declared_keys;
 use super::upstream::{Origin, PendingCommand};
 use super::{Client, Proxy, scatter_gather};
 
@@ -87,6 +90,33 @@ impl Proxy {
             let waiting = PendingCommand::new(Origin::Nobody, self.server.now().mono_us);
             self.submit(number, &encoded([&b"SCRIPT"[..], b"LOAD", text]), waiting);
         });
+    }
+
+    /// Whether a script among the encoded `commands` may use undeclared keys that are moving from
+    /// one group to the other. Those would be missing at the target.
+    pub(super) fn may_miss_undeclared_keys(&self, commands: &[u8], from: Group, to: Group) -> bool {
+        let RoutingTable::Groups(map, _) = &self.places else { return false };
+        let now_ms = self.server.now().mono_ms();
+        let is_moving = |slot| map.readable_source(slot, now_ms) == Some((from, to));
+        let mut may_miss = false;
+        each_command(commands, |command| {
+            let Handler::Script(which) = command.spec.handler else { return };
+            // Without a hash tag, undeclared keys stay together only if all slots do.
+            if !command.keys().any(|key| key.contains(&b'{')) && !Slot::all().all(is_moving) {
+                return;
+            }
+            let script = command.args.at(1);
+            may_miss |= match which {
+                ScriptCommand::Eval => !uses_only_declared_keys(script),
+                ScriptCommand::Evalsha => {
+                    let kept = |id| lock(&self.shared.scripts).bodies.get(&id).cloned();
+                    let body = parse_id(script).and_then(kept);
+                    body.is_none_or(|body| !uses_only_declared_keys(&body))
+                }
+                ScriptCommand::Fcall => true,
+            };
+        });
+        may_miss
     }
 
     fn forget_loaded_scripts(&mut self) {

@@ -428,3 +428,29 @@ fn wait_follows_a_write_to_its_new_group() {
     assert_eq!(client.run("WAIT 1 0"), Reply::Integer(1));
     assert_eq!(target_replica.connect().run("GET {t}key").text(), "2");
 }
+
+/// Regression: a script does not run at the target of a move, which lacks its undeclared keys.
+#[test]
+fn only_a_script_with_undeclared_keys_waits_until_its_slot_has_moved() {
+    let nodes = [0; 2].map(|_| Server::Redis.node());
+    let proxy = proxy_for_tags(&nodes, 1);
+    let mut client = proxy.connect();
+    let mut target = nodes[1].connect();
+    assert_eq!(client.run("MSET {t}queue 1 {t}queue:id 41"), Reply::ok());
+    let only_the_queue = ["ACL", "SETUSER", "default", "-restore", "(+restore ~{t}queue)"];
+    assert_eq!(target.call(&only_the_queue), Reply::ok());
+    assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
+    eventually("the move is stuck", || {
+        client.run("PROXY SLOTS").text().contains("NOPERM").then_some(())
+    });
+    let declared = ["EVAL", "return redis.call('INCR', KEYS[1])", "1", "{t}queue"];
+    assert_eq!(client.call(&declared), Reply::Integer(2));
+    let undeclared = ["EVAL", "return redis.call('INCR', KEYS[1] .. ':id')", "1", "{t}queue"];
+    let impatient = proxy_for_groups(&nodes.each_ref(), &["timeout 500"]);
+    eventually("the script is refused", || {
+        let reply = impatient.connect().call(&undeclared);
+        reply.error().contains("while its slot is moving").then_some(())
+    });
+    assert_eq!(target.run("ACL SETUSER default +restore"), Reply::ok());
+    assert_eq!(client.call(&undeclared), Reply::Integer(42));
+}
