@@ -11,7 +11,7 @@ use super::Client;
 use super::queries::{any_of, ask_each, primaries, primaries_and_replicas};
 
 /// The only directive of data nodes that applications set themselves.
-const EVENTS: &[u8] = b"notify-keyspace-events";
+pub const EVENTS: &[u8] = b"notify-keyspace-events";
 
 pub async fn set(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words: Vec<&[u8]> = args.args().iter().collect();

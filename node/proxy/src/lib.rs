@@ -16,6 +16,7 @@ mod blocked;
 mod commands;
 mod config;
 mod connect;
+mod event_setting;
 mod forward;
 mod group_commands;
 mod groups;

@@ -167,6 +167,8 @@ fn start(
                 let _ = looked.send(());
             });
             proxy.borrow_mut().server.spawn(watch);
+            let events = super::event_setting::watch(Rc::clone(&proxy));
+            proxy.borrow_mut().server.spawn(events);
         } else {
             drop(looked);
         }

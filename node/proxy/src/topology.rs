@@ -249,7 +249,7 @@ pub fn server_address(server: &Server) -> Address {
     Address { host: server.host.clone(), port: server.port }
 }
 
-fn addresses(ranges: &[SlotRange]) -> Vec<Address> {
+pub fn addresses(ranges: &[SlotRange]) -> Vec<Address> {
     let nodes =
         ranges.iter().flat_map(|range| std::iter::once(&range.primary).chain(&range.replicas));
     let mut nodes: Vec<Address> = nodes.cloned().collect();

@@ -454,3 +454,15 @@ fn only_a_script_with_undeclared_keys_waits_until_its_slot_has_moved() {
     assert_eq!(target.run("ACL SETUSER default +restore"), Reply::ok());
     assert_eq!(client.call(&undeclared), Reply::Integer(42));
 }
+
+/// Regression: a group that is added raises the same keyspace events as the others.
+#[test]
+fn a_new_group_gets_the_setting_for_keyspace_events() {
+    let nodes = [0; 2].map(|_| Server::Redis.node());
+    assert_eq!(nodes[0].connect().run("CONFIG SET notify-keyspace-events Ex"), Reply::ok());
+    let _proxy = proxy_for_groups(&nodes.each_ref(), &[]);
+    eventually("the new group has the setting", || {
+        let reply = nodes[1].connect().run("CONFIG GET notify-keyspace-events");
+        (reply.texts()[1] == "xE").then_some(())
+    });
+}

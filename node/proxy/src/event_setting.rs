@@ -1,0 +1,82 @@
+//! Gives `notify-keyspace-events` to the nodes that join a cluster or the groups. Subscribers would
+//! otherwise silently miss the events of those nodes' keys.
+//!
+//! A proxy stores nothing, so it takes the value from the other nodes.
+
+use std::sync::Arc;
+
+use ringfort_resp::Value;
+use ringfort_routing::cluster_slots::Address;
+use ringfort_server::outgoing::ask;
+use ringfort_server::tasks::{join_all, sleep_ms};
+use ringfort_server::{notice, warning};
+
+use super::Handle;
+use super::config::EVENTS;
+use super::routing::TopologyView;
+use super::topology::addresses;
+
+const PERIOD_MS: u64 = 500;
+const PATIENCE_MS: u64 = 1000;
+
+/// Runs on worker 0 for the life of the process. At startup, all nodes count as new.
+pub async fn watch(worker: Handle) {
+    let shared = Arc::clone(&worker.borrow().shared);
+    let mut known: Vec<Address> = Vec::new();
+    loop {
+        sleep_ms(&worker, PERIOD_MS).await;
+        let nodes: Vec<Address> = match &**shared.view.current() {
+            TopologyView::Cluster { ranges, .. } => addresses(ranges),
+            TopologyView::Groups(primaries) => primaries.iter().flatten().cloned().collect(),
+            TopologyView::Ring(_) => return,
+            TopologyView::Unknown => continue,
+        };
+        let new: Vec<&Address> = nodes.iter().filter(|node| !known.contains(node)).collect();
+        let values = join_all(new.iter().map(|node| value_at(&worker, node))).await;
+        let mut unset = Vec::new();
+        for (node, value) in new.into_iter().zip(values) {
+            // A node that does not answer is asked again.
+            let Some(value) = value else { continue };
+            known.push(node.clone());
+            if value.is_empty() {
+                unset.push(node);
+            }
+        }
+        // A former primary may be the only node that has the value.
+        if !unset.is_empty()
+            && let Some(value) = common_value(&worker, &known).await
+        {
+            join_all(unset.iter().map(|node| set(&worker, node, &value))).await;
+        }
+        known.retain(|node| nodes.contains(node));
+    }
+}
+
+async fn call(worker: &Handle, node: &Address, words: &[&[u8]]) -> Option<Value> {
+    let target = worker.borrow().shared.target(node, 0);
+    ask(worker, &target, words.iter().copied(), PATIENCE_MS).await.ok()
+}
+
+/// Returns `None` if the node does not answer. The value is empty if the node refuses CONFIG.
+async fn value_at(worker: &Handle, node: &Address) -> Option<Vec<u8>> {
+    let reply = call(worker, node, &[b"CONFIG", b"GET", EVENTS]).await?;
+    Some(reply.members().get(1).and_then(Value::bytes).unwrap_or_default().to_vec())
+}
+
+/// Returns the value of those `nodes` that have one, unless they differ.
+async fn common_value(worker: &Handle, nodes: &[Address]) -> Option<Vec<u8>> {
+    let values = join_all(nodes.iter().map(|node| value_at(worker, node))).await;
+    let mut values = values.into_iter().flatten().filter(|value| !value.is_empty());
+    let first = values.next()?;
+    values.all(|value| value == first).then_some(first)
+}
+
+async fn set(worker: &Handle, node: &Address, value: &[u8]) {
+    let reply = call(worker, node, &[b"CONFIG", b"SET", EVENTS, value]).await;
+    let value = String::from_utf8_lossy(value);
+    if reply.is_some_and(|reply| !reply.is_error()) {
+        notice!("Set notify-keyspace-events to {value} on {node}, as on the other nodes");
+    } else {
+        warning!("Cannot set notify-keyspace-events to {value} on {node}; set it there directly");
+    }
+}
