@@ -99,9 +99,34 @@ pub async fn for_http_client(client: &Client) -> String {
 }
 
 pub async fn text(client: &Client, args: &OwnedArgs) -> String {
+    if args.args().len() == 2 && args.args().is(1, "backends") {
+        return backend_processes(client).await;
+    }
     let needs_backends = OF_DATA.iter().any(|section| info::is_wanted(section, &args.args()));
     let backends = if needs_backends { of_backends(client).await } else { Vec::new() };
     describe(client, args, Some(&backends)).await
+}
+
+/// Returns INFO BACKENDS, whose lines change if a backend loses its keys. It is not part of other
+/// replies, because it waits for slow backends.
+async fn backend_processes(client: &Client) -> String {
+    let nodes = queries::primaries(client).unwrap_or_default();
+    let answers = queries::ask_each(client, &nodes, &[b"INFO", b"all"]).await;
+    let mut text = "# Backends\r\n".to_owned();
+    for (number, (node, answer)) in nodes.iter().zip(answers).enumerate() {
+        let Ok(answer) = answer else { continue };
+        let info = queries::text(&answer);
+        let run_id = info_field(&info, "run_id").unwrap_or_default();
+        let calls = |name| {
+            let first = info_field(&info, name)?.split(',').next()?;
+            first.strip_prefix("calls=")?.parse::<u64>().ok()
+        };
+        let names = ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb"];
+        let flushes: u64 = names.into_iter().filter_map(calls).sum();
+        let _ =
+            write!(text, "backend_{number}:address={node},run_id={run_id},flushes={flushes}\r\n");
+    }
+    text
 }
 
 /// A backend's reply to INFO, and for a group the number of clients' keys in database 0.

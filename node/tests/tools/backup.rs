@@ -9,7 +9,7 @@ use crate::common::check::{CheckDirectory, CheckOutput, fixture};
 use crate::common::cluster::{OURS, begin_move, cluster, id, outcome};
 use crate::common::newer_peers::NewerPeer;
 use crate::common::node::ringfort_binary;
-use crate::common::proxy::proxy_for_groups;
+use crate::common::proxy::{proxy_for_groups, proxy_for_servers};
 use crate::common::replication::{
     Server, Stopped, assert_same_data, config_set, follow_port, number, replica_of,
 };
@@ -328,4 +328,24 @@ fn a_frozen_replica_is_skipped_with_the_real_reason() {
     run(&format!("backup {} backup", primary.address()))
         .is(0, &["Skipping a replica", "no reply within 5 seconds"])
         .lacks("TLS");
+}
+
+/// Regression: with `--merge`, a restore notices that a backend of a proxy has lost keys.
+#[test]
+fn a_merge_fails_if_a_backend_of_a_proxy_is_flushed() {
+    let source = OURS.node();
+    let directory = CheckDirectory::new();
+    write_strings(from_ref(&source), 20_000);
+    run_in(&directory, &format!("backup {} backup", source.address())).is(0, &[]);
+    let backend = OURS.node();
+    let proxy = proxy_for_servers(&[&backend], &[]);
+    // That is a part of the replies to the writes.
+    let relay = ThrottledRelay::to(proxy.port(), 50_000);
+    let line = format!("restore backup 127.0.0.1:{} --merge", relay.port());
+    let mut tool = spawn_in(&directory, &line);
+    relay.wait_until_used_up();
+    run_all(&mut backend.connect(), &["FLUSHALL"]);
+    relay.allow(u64::MAX / 2);
+    assert!(!tool.wait().success(), "{}", tool.log());
+    assert!(tool.log().contains("a backend of the proxy"), "{}", tool.log());
 }

@@ -54,6 +54,19 @@ pub fn flushes(target: &mut Deployment) -> Result<u64> {
     Ok(total)
 }
 
+/// Returns a line for each backend, if the target is a Ringfort proxy. The line changes if that
+/// backend restarts, fails over or is flushed.
+pub fn backends(target: &mut Deployment) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for primary in target.primaries() {
+        if primary.info("server")?.field("ringfort_role") == Some("proxy") {
+            let backends = primary.info("backends")?;
+            lines.extend(backends.fields().map(|(_, line)| line.to_owned()));
+        }
+    }
+    Ok(lines)
+}
+
 /// Fails if the target has evicted keys since it reported `before`. It accepts every write then,
 /// but does not keep them all.
 pub fn check_evictions(target: &mut Deployment, before: u64) -> Result<()> {

@@ -60,6 +60,7 @@ struct BackupFile {
 /// What shows that the target has lost keys, if it changes during the restore.
 struct TargetState {
     processes: String,
+    backends: Vec<String>,
     flushes: u64,
     evictions: u64,
 }
@@ -107,6 +108,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         }
         let before = TargetState {
             processes: target.processes()?,
+            backends: target::backends(&mut target)?,
             flushes: target::flushes(&mut target)?,
             evictions: target::evictions(&mut target)?,
         };
@@ -125,6 +127,12 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     }
     if target::flushes(&mut target).map_err(incomplete)? > before.flushes {
         return Err(incomplete(Error::new("a database of the target has been flushed or swapped")));
+    }
+    let backends = target::backends(&mut target).map_err(incomplete)?;
+    if before.backends.iter().any(|backend| !backends.contains(backend)) {
+        return Err(incomplete(Error::new(
+            "a backend of the proxy has been flushed, has restarted or has failed over",
+        )));
     }
     target::check_evictions(&mut target, before.evictions)?;
     // Clients of a target that was in use may have deleted some keys.
@@ -153,7 +161,7 @@ fn delete_fragments(target: &mut Deployment, refused: &BTreeSet<(u32, Vec<u8>)>)
 }
 
 /// Fails unless the target's `databases` have `keys_min` keys together. Unlike the other checks,
-/// this one also sees what has happened behind a proxy.
+/// this one also sees what has happened behind another product's proxy.
 fn check_count(target: &mut Deployment, databases: &[u32], keys_min: u64) -> Result<()> {
     let mut keys = 0;
     for primary in target.primaries() {
