@@ -224,16 +224,41 @@ fn a_replica_of_another_server_or_with_an_older_format_is_skipped() {
         .is(0, &["Skipping a replica", "2 keys from the primary"]);
 }
 
+/// Regression: the snapshot does not come from a replica that lacks even one key.
 #[test]
-fn a_replica_that_has_lost_keys_fails_the_backup() {
-    let (primary, directory) = (Server::Redis.node(), CheckDirectory::new());
+fn a_replica_that_has_lost_a_key_is_skipped() {
+    let primary = Server::Redis.node();
     let replica = replica_of(&primary, Server::Redis);
     write_strings(from_ref(&primary), 1000);
     assert_same_data(&[&primary, &replica]);
-    run_all(&mut replica.connect(), &["CONFIG SET replica-read-only no", "FLUSHALL"]);
-    run_in(&directory, &format!("backup {} backup", primary.address()))
-        .is(1, &["lacks at least", "No backup was kept"]);
-    shell(&directory, &format!("$0 backup {} - > piped", primary.address())).is(1, &[]);
+    run_all(&mut replica.connect(), &["CONFIG SET replica-read-only no", "DEL key:7"]);
+    run_in(&CheckDirectory::new(), &format!("backup {} backup", primary.address()))
+        .is(0, &["has fewer keys than its primary", "from the primary"]);
+}
+
+#[test]
+fn a_replica_that_loses_keys_before_its_snapshot_fails_the_backup() {
+    let directory = CheckDirectory::new();
+    for output in ["backup", "- > piped"] {
+        let primary = Server::Redis.node();
+        let replica = replica_of(&primary, Server::Redis);
+        write_strings(from_ref(&primary), 1000);
+        assert_same_data(&[&primary, &replica]);
+        config_set(&replica, "repl-diskless-sync", "yes");
+        config_set(&replica, "repl-diskless-sync-delay", "600");
+        let line = format!("$0 backup {} {output}", primary.address());
+        let mut client = replica.connect();
+        let loss = std::thread::spawn(move || {
+            eventually("the tool waits for the snapshot", || {
+                client.run("INFO replication").text().contains("connected_slaves:1").then_some(())
+            });
+            run_all(&mut client, &["CONFIG SET replica-read-only no", "FLUSHALL"]);
+            run_all(&mut client, &["CONFIG SET repl-diskless-sync-delay 0"]);
+        });
+        shell(&directory, &line).is(1, &["lacks at least"]);
+        loss.join().unwrap();
+    }
+    assert_eq!(std::fs::read_dir(directory.path("backup")).unwrap().count(), 0);
     run_in(&directory, "restore piped --dry-run").is(1, &[]);
 }
 

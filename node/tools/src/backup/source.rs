@@ -19,6 +19,9 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 /// The least that creating a key adds to the replication stream: an empty name, as `$0\r\n\r\n`.
 const STREAM_BYTES_PER_KEY_MIN: u64 = 6;
 
+/// How often a replica's count of keys is compared with its primary's before it is skipped.
+const COMPARISONS: usize = 5;
+
 pub struct Source {
     pub server: Server,
     pub shard: Shard,
@@ -52,7 +55,7 @@ pub fn choose(deployment: &mut Deployment, at: usize) -> Result<Source> {
         ));
     }
     let access = deployment.endpoint().access.clone();
-    let usable = |replica: Result<Server>| {
+    let mut usable = |replica: Result<Server>| {
         let mut replica = replica?;
         if software.rdb_compat.is_none() || Software::of(&mut replica)? != software {
             return Err(Error::new(format!(
@@ -61,6 +64,7 @@ pub fn choose(deployment: &mut Deployment, at: usize) -> Result<Source> {
             )));
         }
         retry(CATCH_UP, || check_caught_up(&mut replica, &before))?;
+        check_has_all_keys(&mut replica, &mut primary)?;
         // The start of a snapshot can take longer.
         let mut replica = replica.with_access(&access);
         check_caught_up(&mut replica, &before)?;
@@ -113,6 +117,21 @@ fn check_caught_up(replica: &mut Server, primary: &Info) -> Result<()> {
         return Ok(());
     }
     Err(Error::temporary(format!("{} is behind its primary", replica.address)))
+}
+
+/// Fails if the replica keeps having fewer keys without a TTL than its primary has just before and
+/// after. The writes during a whole snapshot would hide such a small loss from [`Witness::check`].
+fn check_has_all_keys(replica: &mut Server, primary: &mut Server) -> Result<()> {
+    for _ in 0..COMPARISONS {
+        let before = primary.persistent_keys(None)?;
+        let replication = primary.info("replication")?;
+        retry(CATCH_UP, || check_caught_up(replica, &replication))?;
+        let keys = replica.persistent_keys(None)?;
+        if keys >= before.min(primary.persistent_keys(None)?) {
+            return Ok(());
+        }
+    }
+    Err(Error::new(format!("{} has fewer keys than its primary; resync it", replica.address)))
 }
 
 impl Software {
