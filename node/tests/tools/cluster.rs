@@ -330,3 +330,16 @@ fn a_configuration_file_may_have_the_name_of_a_tool() {
         run_in(&directory, &format!("{name} --port 1")).is(1, &["FATAL CONFIG FILE ERROR"]);
     }
 }
+
+/// Regression: a large key among many small ones counts against the receiver's `maxmemory`.
+#[test]
+fn a_large_key_that_the_samples_miss_is_measured() {
+    let nodes = cluster(&[OURS; 2], &[]);
+    // This tag is in slot 15495.
+    write_lines(&nodes, (0..2000).map(|number| format!("SET {{a}}{number} {number}")));
+    write_lines(&nodes, ["SETRANGE {a}large 30000000 end".to_owned()]);
+    let used: u64 = nodes[0].info("used_memory").parse().unwrap();
+    config_set(&nodes[0], "maxmemory", &(used + (20 << 20)).to_string());
+    run(&format!("cluster remove {} {}", nodes[0].address(), nodes[1].address()))
+        .is(1, &["left below its maxmemory"]);
+}

@@ -4,20 +4,28 @@ use std::time::Duration;
 
 use ringfort_client::field;
 use ringfort_resp::Value;
-use ringfort_resp::slot::SLOTS;
+use ringfort_resp::slot::{SLOTS, slot_of};
 
 use super::session::Session;
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
 use crate::progress::{Progress, Unit, note};
+use crate::replies::into_page;
 use crate::server::{Server, integer, refusal};
 
 /// The number of keys per slot whose memory is measured.
 const SAMPLE_KEYS: usize = 8;
 const BATCH_SLOTS: usize = 128;
 
+/// A key that has gone, or that the user may not read, counts as a small one.
+const UNKNOWN_KEY_BYTES: u64 = 100;
+
+/// The samples may have missed a large key if a node's data exceeds their estimate by this many
+/// bytes, and by a quarter.
+const UNEXPLAINED_BYTES_MIN: u64 = 4 << 20;
+
 /// Estimates the bytes of each slot of `primaries`, from its number of keys and a sample of them.
-/// The result is indexed by slot.
+/// If that does not explain a node's memory, measures all its keys. The result is indexed by slot.
 pub fn bytes(session: &mut Session, primaries: &[&Member]) -> Result<Vec<u64>> {
     let total = primaries.iter().map(|it| it.slots.len() as u64).sum();
     let progress = Progress::new("Measuring", Unit::Count("slots"), total);
@@ -34,8 +42,50 @@ pub fn bytes(session: &mut Session, primaries: &[&Member]) -> Result<Vec<u64>> {
             }
             progress.advance(slots.len() as u64);
         }
+        let estimate: u64 = primary.slots.iter().map(|slot| bytes[usize::from(*slot)]).sum();
+        let memory = retry(session.wait, || session.server(primary)?.info("memory"))?;
+        let unexplained = memory.number("used_memory_dataset").saturating_sub(estimate);
+        if unexplained < UNEXPLAINED_BYTES_MIN.max(estimate / 4) {
+            continue;
+        }
+        let databases: Vec<u32> = databases.into_keys().collect();
+        let measured =
+            retry(session.wait, || measure_all(session.server(primary)?, &databases, is_importing))?;
+        let Some(measured) = measured else { continue };
+        for slot in &primary.slots {
+            bytes[usize::from(*slot)] = measured[usize::from(*slot)];
+        }
     }
     Ok(bytes)
+}
+
+/// Returns the bytes of the server's keys by slot, or `None` if the user may not scan them.
+fn measure_all(
+    server: &mut Server,
+    databases: &[u32],
+    is_importing: bool,
+) -> Result<Option<Vec<u64>>> {
+    let mut bytes = vec![0; SLOTS];
+    for database in databases {
+        server.select(*database)?;
+        let mut cursor = b"0".to_vec();
+        loop {
+            let (next, keys) = into_page(server.ask(&[&b"SCAN"[..], &cursor, b"COUNT", b"1000"])?);
+            if next.is_empty() {
+                return Ok(None);
+            }
+            let commands = keys.iter().map(|key| vec![&b"MEMORY"[..], b"USAGE", key]).collect();
+            for (key, reply) in keys.iter().zip(server.ask_all(commands, is_importing)?) {
+                let size = integer(&reply).map_or(UNKNOWN_KEY_BYTES, |size| size as u64);
+                bytes[usize::from(slot_of(key).number())] += size;
+            }
+            if next == b"0" {
+                break;
+            }
+            cursor = next;
+        }
+    }
+    Ok(Some(bytes))
 }
 
 fn sample(
@@ -67,8 +117,7 @@ fn sample(
     let mut next_or =
         |default| replies.next().as_ref().and_then(integer).map_or(default, |it| it as u64);
     let estimate = |sample: &Value| {
-        // A key that has gone, or that the user may not read, counts as a small one.
-        let bytes: u64 = sample.members().iter().map(|_| next_or(100)).sum();
+        let bytes: u64 = sample.members().iter().map(|_| next_or(UNKNOWN_KEY_BYTES)).sum();
         let sampled = SAMPLE_KEYS as u64;
         if is_partial(sample) { bytes.saturating_mul(next_or(sampled)) / sampled } else { bytes }
     };
