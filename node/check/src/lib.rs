@@ -11,6 +11,7 @@ mod commands;
 mod configuration;
 mod input;
 mod kind;
+mod late_keys;
 mod live;
 mod manifest;
 mod nodes_conf;

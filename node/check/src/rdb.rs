@@ -19,10 +19,11 @@ use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 use ringfort_store::rdb::{DecodeContext, DecodeError, RdbFlavor};
 
 use super::input::CheckedFile;
+use super::late_keys::LateKeys;
 use super::report::{Damage, NAME_BYTES_MAX, Report, counted, listed, moment, quoted};
 
 /// The maximum number of key hashes that the RDB checker keeps to detect duplicate keys. They fit
-/// in an 18 MiB table.
+/// in an 18 MiB table. Those of later keys go to temporary files.
 const REMEMBERED_KEYS_MAX: usize = 1_800_000;
 const DATABASES_SHOWN_MAX: usize = 32;
 const LARGEST_SHOWN: usize = 5;
@@ -58,6 +59,8 @@ pub struct Rdb {
     databases: BTreeMap<u32, BTreeMap<&'static str, u64>>,
     highest_database: u32,
     empty_keys: u64,
+    /// Why the keys after `REMEMBERED_KEYS_MAX` could not be compared with each other.
+    unchecked_reason: Option<String>,
     /// The largest keys with their serialized sizes in bytes, in descending order.
     largest: Vec<(u64, Key)>,
     last: Key,
@@ -82,6 +85,7 @@ struct Key {
 struct Reading {
     hasher: Hasher,
     seen: HashSet<u64>,
+    late_keys: LateKeys,
     database: u32,
     now_ms: i64,
 }
@@ -92,10 +96,12 @@ impl Rdb {
         let mut reader =
             Reader::new(DecodeContext { hasher: hasher.clone(), limits: Limits::default() });
         let now_ms = clock::wall_clock_ms();
-        let mut reading = Reading { hasher, seen: HashSet::new(), database: 0, now_ms };
+        let late_keys = LateKeys::new();
+        let mut reading = Reading { hasher, seen: HashSet::new(), late_keys, database: 0, now_ms };
         let mut rdb = Rdb::default();
         if !envelope::is_compressed(&input.piece(0)?) {
             rdb.read_plain(input, &mut reader, &mut reading)?;
+            rdb.check_late_keys(reading.late_keys);
             return Ok(rdb);
         }
         rdb.damage = match rdb.read_compressed(input.reader()?, &mut reader, &mut reading) {
@@ -106,7 +112,22 @@ impl Rdb {
             }
             Err(error) => Some(Damage::new(error.to_string(), REPLACE)),
         };
+        rdb.check_late_keys(reading.late_keys);
         Ok(rdb)
+    }
+
+    fn check_late_keys(&mut self, late_keys: LateKeys) {
+        if self.damage.is_some() {
+            return;
+        }
+        match late_keys.find_duplicate() {
+            Ok(None) => {}
+            Ok(Some(at)) => {
+                self.damage = Some(Damage::new(format!("duplicate key at offset {at}"), REPLACE));
+                self.end = at;
+            }
+            Err(error) => self.unchecked_reason = Some(ringfort_server::os_error_text(&error)),
+        }
     }
 
     fn read_plain(
@@ -232,9 +253,11 @@ impl Rdb {
     fn note_key(&mut self, entry: &Entry, reading: &mut Reading) -> Result<(), Damage> {
         let database = reading.database;
         let hash = reading.hasher.hash(&entry.key).wrapping_add(database.into());
-        let is_new = match reading.seen.len() < REMEMBERED_KEYS_MAX {
-            true => reading.seen.insert(hash),
-            false => !reading.seen.contains(&hash),
+        let is_new = if reading.seen.len() < REMEMBERED_KEYS_MAX {
+            reading.seen.insert(hash)
+        } else {
+            reading.late_keys.add(&entry.key, database, self.end);
+            !reading.seen.contains(&hash)
         };
         if !is_new {
             let (key, at) = (quoted(&entry.key), self.end);
@@ -313,8 +336,11 @@ impl Rdb {
             let keys = counted(self.empty_keys, "key");
             report.warnings.push(format!("A node skips {keys} with no elements."));
         }
-        if *keys > REMEMBERED_KEYS_MAX as u64 {
+        if let Some(reason) = &self.unchecked_reason {
             report.add("duplicates", format!("none among the first {REMEMBERED_KEYS_MAX} keys"));
+            report.warnings.push(format!(
+                "Checking the other keys for duplicates needs room in $TMPDIR: {reason}."
+            ));
         }
         report.warn_of_database(self.highest_database);
     }

@@ -196,3 +196,16 @@ fn redis_check_rdb_mode_matches_redis_status_and_output() {
         }
     }
 }
+
+/// Regression: a duplicate is found among the keys whose hashes do not fit in memory.
+#[test]
+fn finds_a_duplicate_after_millions_of_keys() {
+    let mut entries = Vec::new();
+    for number in (0..1_800_100_u32).chain([1_800_050]) {
+        entries.extend(b"\0\x04");
+        entries.extend(number.to_le_bytes());
+        entries.extend(b"\x01v");
+    }
+    let told = format!("duplicate key at offset {}", 9 + 8 * 1_800_100);
+    CheckDirectory::new().check("dump.rdb", rdb(&entries)).is(1, &[&told]);
+}
