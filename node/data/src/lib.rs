@@ -6,6 +6,7 @@
 
 mod cluster;
 mod commands;
+mod container_limit;
 mod contexts;
 mod cron;
 mod freeze;

@@ -151,7 +151,12 @@ fn start(
         let is_first = listeners.is_some();
         listeners.unwrap_or_default().accept_in(&mut sockets);
         own_port.into_iter().for_each(|socket| sockets.listen(listeners::OWN_PORT, socket));
-        reactor::run(&create_worker(shared, sockets, mailbox, map, is_first.then_some(loaded)))
+        let worker = create_worker(shared, sockets, mailbox, map, is_first.then_some(loaded));
+        if is_first {
+            let follow = crate::container_limit::follow(Rc::clone(&worker));
+            worker.borrow_mut().server_mut().spawn(follow);
+        }
+        reactor::run(&worker)
     })
 }
 

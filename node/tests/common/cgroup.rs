@@ -20,6 +20,14 @@ impl MemoryLimit {
         MemoryLimit(Cgroup::create(bytes).expect("create a cgroup with a memory limit"))
     }
 
+    pub fn resize(&self, bytes: u64) {
+        let file = match self.0.version {
+            Version::V1 => "memory.limit_in_bytes",
+            Version::V2 => "memory.max",
+        };
+        self.0.set(file, bytes).expect("change the memory limit");
+    }
+
     /// Returns the server builder `start` with a wrapper command that moves the server into this
     /// memory-limited cgroup before it allocates anything.
     pub fn apply_to(&self, start: Start) -> Start {

@@ -48,6 +48,21 @@ fn info_shows_the_container_limit_and_maxmemory_percent_uses_it() {
     }
 }
 
+/// Regression: a percentage follows the limit of a container that is resized.
+#[test]
+#[ignore = "needs root: make test-shipping"]
+fn maxmemory_percent_follows_a_resized_container() {
+    let limit = MemoryLimit::new(320 * MB);
+    let node = limit.apply_to(Start::ringfort(4).option("--maxmemory", "75%")).node();
+    for bytes in [200 * MB, 400 * MB] {
+        limit.resize(bytes);
+        eventually("maxmemory follows the limit", || {
+            (number(&node, "maxmemory") as u64 == bytes / 4 * 3).then_some(())
+        });
+        assert_eq!(number(&node, "container_memory_limit") as u64, bytes);
+    }
+}
+
 /// Regression: loading a collection must not hold its whole serialized form in memory as well.
 #[test]
 #[ignore = "needs root: make test-shipping"]

@@ -4,7 +4,8 @@
 //! (`memory.limit_in_bytes`, `memory.stat`).
 
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ringfort_server::process::system_memory_bytes;
 
@@ -14,13 +15,26 @@ use super::hierarchy::{Cgroup, CgroupVersion, applicable_cgroups};
 /// `i64::MAX` rounded down to the page size.
 const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
 
+/// The limit in use, or `u64::MAX` for none.
+static LIMIT_BYTES: LazyLock<AtomicU64> =
+    LazyLock::new(|| AtomicU64::new(read_memory_limit().unwrap_or(u64::MAX)));
+
 /// Returns the cgroup memory limit of the process in bytes, or `None` if no limit is visible.
 ///
 /// The first call, which startup makes, reads the cgroup files. Later calls return the cached
 /// value.
 pub fn memory_limit() -> Option<u64> {
-    static LIMIT: OnceLock<Option<u64>> = OnceLock::new();
-    *LIMIT.get_or_init(|| read(Path::new("/")))
+    Some(LIMIT_BYTES.load(Relaxed)).filter(|bytes| *bytes != u64::MAX)
+}
+
+/// Reads the current limit from the cgroup files, which may block.
+pub fn read_memory_limit() -> Option<u64> {
+    read(Path::new("/"))
+}
+
+/// Replaces the cached limit after the container has been resized.
+pub fn set_memory_limit(bytes: u64) {
+    LIMIT_BYTES.store(bytes, Relaxed);
 }
 
 /// The container's memory limit, or the machine's RAM if that is smaller or there is no limit.

@@ -14,4 +14,4 @@ mod hierarchy;
 mod memory;
 
 pub use cpu::cpu_quota;
-pub use memory::{available_memory_bytes, memory_limit};
+pub use memory::{available_memory_bytes, memory_limit, read_memory_limit, set_memory_limit};

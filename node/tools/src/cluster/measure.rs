@@ -49,8 +49,9 @@ pub fn bytes(session: &mut Session, primaries: &[&Member]) -> Result<Vec<u64>> {
             continue;
         }
         let databases: Vec<u32> = databases.into_keys().collect();
-        let measured =
-            retry(session.wait, || measure_all(session.server(primary)?, &databases, is_importing))?;
+        let measured = retry(session.wait, || {
+            measure_all(session.server(primary)?, &databases, is_importing)
+        })?;
         let Some(measured) = measured else { continue };
         for slot in &primary.slots {
             bytes[usize::from(*slot)] = measured[usize::from(*slot)];
@@ -70,7 +71,8 @@ fn measure_all(
         server.select(*database)?;
         let mut cursor = b"0".to_vec();
         loop {
-            let (next, keys) = into_page(server.ask(&[&b"SCAN"[..], &cursor, b"COUNT", b"1000"])?);
+            let (next, keys) =
+                into_page(server.ask(&[&b"SCAN"[..], &cursor, b"COUNT", b"1000"])?);
             if next.is_empty() {
                 return Ok(None);
             }
