@@ -39,6 +39,14 @@ bitflags::bitflags! {
 /// The size from which a temporary copy of a value is worth avoiding.
 pub const LONG_BYTES_MIN: usize = 16 << 20;
 
+/// A command that only newer servers know.
+#[derive(Clone, Copy, Debug)]
+struct Optional {
+    index: usize,
+    /// Whether it stays in the [group](PropagatedCommands::join_from) of its client command.
+    is_joined: bool,
+}
+
 /// A worker's buffer of propagated commands that are not in the replication log yet, in order and
 /// encoded as RESP.
 #[derive(Debug, Default)]
@@ -52,8 +60,8 @@ pub struct PropagatedCommands {
     /// because one client command produced them. A transaction is atomic as a whole, so its ranges
     /// are ignored.
     joined: Vec<Range<usize>>,
-    /// The indexes of the [optional](PropagatedCommands::optional) commands, in ascending order.
-    optional: Vec<usize>,
+    /// The [optional](PropagatedCommands::optional) commands, in ascending order.
+    optional: Vec<Optional>,
     /// A stored string that `bytes` leaves out, with its offset there; see
     /// [`PropagatedCommands::set_by_reference`].
     reference: Option<(usize, Bytes)>,
@@ -83,10 +91,20 @@ impl PropagatedCommands {
 
     /// Like [`PropagatedCommands::command`], for a command that only newer servers know. An older
     /// one logs an error and continues, unless the command is in a transaction; see
-    /// [`PropagatedCommands::guard_optional`].
+    /// [`PropagatedCommands::guard_optional`]. Its first argument must be its key.
     pub fn optional(&mut self, db: usize, parts: &[&[u8]]) {
+        self.append_optional(db, parts, false);
+    }
+
+    /// Like [`PropagatedCommands::optional`], for a part of a write that a newer server must apply
+    /// atomically. See [`PropagatedCommands::guarded`].
+    pub fn joined_optional(&mut self, db: usize, parts: &[&[u8]]) {
+        self.append_optional(db, parts, true);
+    }
+
+    fn append_optional(&mut self, db: usize, parts: &[&[u8]], is_joined: bool) {
         if self.enabled {
-            self.optional.push(self.len());
+            self.optional.push(Optional { index: self.len(), is_joined });
             self.append(db, parts.iter().copied());
         }
     }
@@ -166,23 +184,33 @@ impl PropagatedCommands {
     /// Wraps each optional command in a script that ignores its failure. Call this for the commands
     /// of a transaction, because an unknown one would make a server discard them all.
     pub fn guard_optional(&mut self) {
-        const SCRIPT: [&[u8]; 3] = [b"EVAL", b"redis.pcall(unpack(ARGV))", b"0"];
-        if self.optional.is_empty() {
-            return;
+        if let Some(guarded) = self.guarded(0..self.len()) {
+            *self = guarded;
         }
-        let unguarded = self.take();
-        for (index, (database, command)) in unguarded.iter().enumerate() {
-            if unguarded.optional.binary_search(&index).is_err() {
-                self.append_frame(database, command);
-                continue;
+    }
+
+    /// Returns the commands whose indexes are in `numbers` as [`PropagatedCommands::guard_optional`]
+    /// leaves them, or `None` if none of them is optional.
+    pub fn guarded(&self, numbers: Range<usize>) -> Option<PropagatedCommands> {
+        let first = self.optional.partition_point(|optional| optional.index < numbers.start);
+        let mut optional = self.optional[first..].iter().map(|optional| optional.index).peekable();
+        if !numbers.contains(optional.peek()?) {
+            return None;
+        }
+        let mut guarded = PropagatedCommands { enabled: self.enabled, ..Default::default() };
+        for index in numbers {
+            let is_optional = optional.next_if_eq(&index).is_some();
+            let pieces = self.pieces_in(index..index + 1).map(|(_, bytes)| bytes);
+            for bytes in pieces.filter(|bytes| !bytes.is_empty()) {
+                match is_optional {
+                    true => push_guarded(&mut guarded.bytes, bytes),
+                    false => guarded.bytes.extend_from_slice(bytes),
+                }
             }
-            let line_end = memchr::memchr(b'\r', command).expect("a command has a header");
-            let count = parse_integer(&command[1..line_end]).expect("the header is a count");
-            push_line(&mut self.bytes, b'*', SCRIPT.len() + count as usize);
-            SCRIPT.iter().for_each(|part| push_argument(&mut self.bytes, part));
-            self.append_frame(database, &command[line_end + 2..]);
+            let (database, targets, _) = self.ends[index];
+            guarded.ends.push((database, targets, guarded.bytes.len()));
         }
-        self.ends.iter_mut().zip(unguarded.ends).for_each(|(new, old)| new.1 = old.1);
+        Some(guarded)
     }
 
     #[inline(never)]
@@ -205,7 +233,7 @@ impl PropagatedCommands {
         self.ends.truncate(count);
         self.bytes.truncate(self.ends.last().map_or(0, |(.., end)| *end));
         self.joined.retain(|joined| joined.end <= count);
-        self.optional.retain(|index| *index < count);
+        self.optional.retain(|optional| optional.index < count);
     }
 
     /// Marks the buffered propagated commands from index `first` onward as a group that a replica
@@ -217,14 +245,15 @@ impl PropagatedCommands {
         }
     }
 
-    /// Leaves out the expiries that precede the write, which are valid without it, and optional
-    /// commands, which would make an older server discard the group.
+    /// Leaves out the expiries that precede the write, which are valid without it, and the optional
+    /// commands that are not worth a script.
     #[cold]
     fn join_several(&mut self, first: usize) {
         let is_expiry = |(_, targets, _): &&(u32, Targets, usize)| *targets == Targets::FORCED;
         let mut start = first + self.ends[first..].iter().take_while(is_expiry).count();
-        let optional = self.optional.iter().copied().filter(|index| *index >= first);
-        for end in optional.chain([self.ends.len()]) {
+        let apart = self.optional.iter().filter(|optional| !optional.is_joined);
+        let apart = apart.map(|optional| optional.index).filter(|index| *index >= first);
+        for end in apart.chain([self.ends.len()]) {
             if end > start + 1 {
                 self.joined.push(start..end);
             }
@@ -302,7 +331,8 @@ impl PropagatedCommands {
     pub fn append_all(&mut self, later: PropagatedCommands) {
         let first = self.ends.len();
         self.joined.extend(later.joined.iter().map(|it| first + it.start..first + it.end));
-        self.optional.extend(later.optional.iter().map(|index| first + index));
+        let moved = |optional: &Optional| Optional { index: first + optional.index, ..*optional };
+        self.optional.extend(later.optional.iter().map(moved));
         if self.is_empty() {
             (self.bytes, self.ends) = (later.bytes, later.ends);
             return;
@@ -335,6 +365,26 @@ impl PropagatedCommands {
     }
 }
 
+/// Appends an EVAL that runs the encoded `command` and ignores its failure. It declares the key, so
+/// that a replica locks nothing else.
+fn push_guarded(out: &mut Vec<u8>, command: &[u8]) {
+    const SCRIPT: [&[u8]; 3] = [b"EVAL", b"redis.pcall(unpack(ARGV))", b"1"];
+    let (count, words) = split_header(command);
+    let (name_bytes, name) = split_header(words);
+    let (key_bytes, key) = split_header(&name[name_bytes + 2..]);
+    push_line(out, b'*', SCRIPT.len() + 1 + count);
+    SCRIPT.iter().for_each(|part| push_argument(out, part));
+    push_argument(out, &key[..key_bytes]);
+    out.extend_from_slice(words);
+}
+
+/// Returns the count or length in the first line of `encoded`, and the bytes after that line.
+fn split_header(encoded: &[u8]) -> (usize, &[u8]) {
+    let line_end = memchr::memchr(b'\r', encoded).expect("the encoding has a header");
+    let number = parse_integer(&encoded[1..line_end]).expect("the header is a number");
+    (number as usize, &encoded[line_end + 2..])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -351,9 +401,25 @@ mod tests {
         propagated.append_all(later);
         propagated.guard_optional();
         expected.command(0, &[b"DEL", b"a"]);
-        expected.command(3, &[b"EVAL", b"redis.pcall(unpack(ARGV))", b"0", b"NEW", b"a"]);
+        expected.command(3, &[b"EVAL", b"redis.pcall(unpack(ARGV))", b"1", b"a", b"NEW", b"a"]);
         expected.command(3, &[b"DEL", b"b"]);
         assert!(propagated.iter().eq(expected.iter()));
+    }
+
+    /// Regression: a value and its optional TTL form one group, in which the TTL is guarded.
+    #[test]
+    fn a_joined_optional_command_is_guarded_in_its_group() {
+        let mut propagated = PropagatedCommands { enabled: true, ..Default::default() };
+        propagated.optional(0, &[b"EARLIER", b"a"]);
+        propagated.command(0, &[b"OLD", b"b"]);
+        propagated.joined_optional(0, &[b"NEW", b"b"]);
+        propagated.join_from(1);
+        assert_eq!(propagated.joined().first(), Some(&(1..3)));
+        assert!(propagated.guarded(1..2).is_none());
+        let mut expected = PropagatedCommands { enabled: true, ..Default::default() };
+        expected.command(0, &[b"OLD", b"b"]);
+        expected.command(0, &[b"EVAL", b"redis.pcall(unpack(ARGV))", b"1", b"b", b"NEW", b"b"]);
+        assert!(propagated.guarded(1..3).unwrap().iter().eq(expected.iter()));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Tells the workers whether a replica may lack the commands for the TTLs of hash fields.
 //!
 //! Such a replica discards a whole transaction that has one, and still acknowledges it. The
-//! handlers then propagate forms of which it loses only the TTL. Those are slower and not atomic,
+//! handlers then propagate forms of which it loses only the TTL. Those are slower,
 //! so they are used only while such a replica is connected, or could still continue from the
 //! backlog.
 

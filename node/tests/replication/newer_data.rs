@@ -1,5 +1,6 @@
 //! Data and writes that Redis 7.0 does not know: what replicas and files of each kind receive.
 
+use crate::common::append_only::{appending, assert_survives_a_kill, last_file};
 use crate::common::newer_peers::NewerPeer;
 use crate::common::replication::{
     Server, assert_same_data, config_set, follow, number, replica_of, wait_until_caught_up,
@@ -195,6 +196,23 @@ fn redis_7_applies_the_writes_around_field_ttls() {
         assert_eq!(redis.connect().call(&["HGET", key, "f"]), Reply::bulk("v"), "{key}");
         assert_field_ttl(&ours, key);
     }
+}
+
+/// Regression: beside an older replica, the AOF and other replicas still get a value and its TTL in
+/// one transaction.
+#[test]
+fn an_older_replica_leaves_hsetex_atomic() {
+    let mut primary = appending("always").node();
+    let redis = replica_of(&primary, Server::Redis);
+    run_all(&primary, &[&format!("HSETEX h PXAT {FAR} FIELDS 2 f v g w")]);
+    wait_until_caught_up(&primary, &redis);
+    assert_eq!(redis.connect().run("HGET h g"), Reply::bulk("w"));
+    let aof = std::fs::read_to_string(last_file(&primary)).unwrap();
+    let is_name = |line: &&str| ["MULTI", "HSET", "HPEXPIREAT", "EXEC"].contains(line);
+    let names: Vec<_> = aof.lines().filter(is_name).collect();
+    assert_eq!(names, ["MULTI", "HSET", "HPEXPIREAT", "EXEC"]);
+    assert_survives_a_kill(&mut primary);
+    assert_field_ttl(&primary, "h");
 }
 
 #[test]

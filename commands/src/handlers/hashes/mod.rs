@@ -128,12 +128,17 @@ fn propagate_fields<'p>(
 fn propagate_without_hsetex(keys: &mut Keys, key: &Key, pairs: &[&[u8]]) {
     let hasher = keys.keyspace.hasher.clone();
     keys.propagate_list(&[b"HSET", key.bytes], pairs.iter().copied());
+    let mut expiring = Vec::new();
     for name in pairs.iter().step_by(2) {
         let hash = keys.peek(key).and_then(|entry| HashView::whole(entry.value()));
         if let Some(at) = hash.and_then(|hash| hash.get(&hasher, name)?.expire_at) {
-            let at = at.to_string();
-            propagate_ttls(keys, &[b"HPEXPIREAT", key.bytes, at.as_bytes()], &[*name]);
+            expiring.push((at, *name));
         }
+    }
+    for run in expiring.chunk_by(|one, next| one.0 == next.0) {
+        let at = run[0].0.to_string();
+        let names: Vec<&[u8]> = run.iter().map(|(_, name)| *name).collect();
+        propagate_ttls(keys, &[b"HPEXPIREAT", key.bytes, at.as_bytes()], &names);
     }
 }
 
@@ -152,7 +157,7 @@ fn propagate_ttls(keys: &mut Keys, front: &[&[u8]], names: &[&[u8]]) {
         let count: &[&[u8]] = &[b"FIELDS", digits.format(names.len()).as_bytes()];
         let words = [front, count, names].concat();
         if is_optional {
-            keys.propagate_optional(&words);
+            keys.keyspace.propagated.joined_optional(keys.database, &words);
         } else {
             keys.propagate(&words);
         }
