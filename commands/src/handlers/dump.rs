@@ -8,13 +8,14 @@ use std::cell::Cell;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::maintenance::eviction;
+use ringfort_core::propagation::recreate;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 use ringfort_store::EntryRef;
 use ringfort_store::rdb::dump::{self, LoadError, LoadedPayload};
-use ringfort_store::rdb::{AccessHint, DecodeError, StoredValue};
+use ringfort_store::rdb::{AccessHint, DecodeError, NewerVersions, StoredValue};
 use ringfort_store::{Key, OwnedEntry};
 
 use crate::cost;
@@ -122,15 +123,34 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     let settings = &keys.keyspace.settings;
     let rewritten = version > settings.dump_version && keys.keyspace.propagated.enabled;
     let rewritten = rewritten.then(|| settings.dump(&entry.get()));
+    let without_ttls = payload_without_field_ttls(keys, &entry.get());
     keys.put(&key, entry);
     keys.notify(&key, EventClasses::NEW, "new");
     keys.changed(&key, EventClasses::GENERIC, "restore");
     keys.notify_replaced(&key, old);
     let ticket_words = if options.ticket.is_some() { 2 } else { 0 };
     let propagated_options = args.from(4 + ticket_words);
-    propagate(keys, &key, expire_at, rewritten.as_deref().unwrap_or(payload), &propagated_options);
+    let payload = rewritten.as_deref().unwrap_or(payload);
+    let common = without_ttls.as_deref().unwrap_or(payload);
+    propagate(keys, &key, expire_at, common, &propagated_options);
+    if without_ttls.is_some() {
+        let at = expire_at.unwrap_or(0).to_string();
+        let mut words = recreate::restore(key.bytes, at.as_bytes(), payload).to_vec();
+        words.extend(propagated_options.iter());
+        keys.keyspace.propagated.joined_optional(keys.database, &words);
+    }
     cx.reply.ok();
     Ok(())
+}
+
+/// Returns a payload for a replica that would reject that of a hash with field TTLs, if there may
+/// be such a replica. The others then replace it with the whole payload.
+fn payload_without_field_ttls(keys: &Keys, entry: &EntryRef) -> Option<Vec<u8>> {
+    let settings = &keys.keyspace.settings;
+    let is_needed = settings.has_replica_without_field_ttls
+        && keys.keyspace.propagated.enabled
+        && recreate::has_field_times(&entry.value());
+    is_needed.then(|| dump::dump_for(entry, settings.dump_format(), NewerVersions::empty()))
 }
 
 /// Propagates a RESTORE of `payload` at `key` with the client's `options`. The TTL is

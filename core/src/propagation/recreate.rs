@@ -35,7 +35,8 @@ pub fn verb_of(value: &Value) -> Option<&'static [u8]> {
     }
 }
 
-fn has_field_times(value: &Value) -> bool {
+/// Returns whether `value` is a hash in which a field has a TTL.
+pub fn has_field_times(value: &Value) -> bool {
     matches!(value, Value::Hash(hash) if hash.next_expiry().is_some())
 }
 

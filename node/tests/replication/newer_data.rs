@@ -215,6 +215,20 @@ fn an_older_replica_leaves_hsetex_atomic() {
     assert_field_ttl(&primary, "h");
 }
 
+/// Regression: a server without field TTLs gets the fields of a restored hash that has some.
+#[test]
+fn redis_7_applies_a_restored_hash_with_field_ttls() {
+    let primary = Server::Ours(4).node();
+    let [ours, redis] = [Server::Ours(2), Server::Redis].map(|kind| replica_of(&primary, kind));
+    let copy = "redis.call('RESTORE', KEYS[2], 0, redis.call('DUMP', KEYS[1]))";
+    let set = format!("HSETEX h PXAT {FAR} FIELDS 1 f v");
+    run_all(&primary, &[&set, &format!("EVAL \"{copy}\" 2 h copy")]);
+    wait_until_caught_up(&primary, &redis);
+    assert_eq!(redis.connect().run("HGET copy f"), Reply::bulk("v"));
+    assert_same_data(&[&primary, &ours]);
+    assert_field_ttl(&ours, "copy");
+}
+
 #[test]
 fn newer_data_reaches_redis_8() {
     let Some(redis) = NewerPeer::Redis.start() else { return };
