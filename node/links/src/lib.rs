@@ -159,6 +159,8 @@ pub struct LinksShared {
     replicas: Mutex<Vec<Arc<Replica>>>,
     /// The log's end when a replica that may lack field TTLs last disconnected, or `u64::MAX`.
     older_replica_left_at: AtomicU64,
+    /// Whether such a replica is below this node, or may return. Acknowledgements report it.
+    has_older_replica: AtomicBool,
     /// How often the log has continued under a new replication ID.
     histories: AtomicU64,
     /// The workers that send the log to replicas, as the words of a `NumberSet`.
@@ -333,6 +335,8 @@ pub struct Replica {
     pub takes_successors: bool,
     /// The replica is not known to accept the commands for the TTLs of hash fields.
     may_lack_field_ttls: bool,
+    /// Its last acknowledgement has reported such a replica below it.
+    has_older_replica: AtomicBool,
     /// The replica's cluster node ID, if it announced one.
     pub member: Option<NodeId>,
     /// Set if the replica takes part in synchronous replication.
@@ -375,6 +379,7 @@ impl LinksShared {
             failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
             older_replica_left_at: AtomicU64::new(u64::MAX),
+            has_older_replica: AtomicBool::new(false),
             histories: AtomicU64::new(0),
             readers: Default::default(),
             log_trimmed_at: AtomicU64::new(0),

@@ -1,15 +1,16 @@
 //! Tells the workers whether a replica may lack the commands for the TTLs of hash fields.
 //!
 //! Such a replica discards a whole transaction that has one, and still acknowledges it. The
-//! handlers then propagate forms of which it loses only the TTL. Those are slower,
-//! so they are used only while such a replica is connected, or could still continue from the
-//! backlog.
+//! handlers then propagate forms of which it loses only the TTL. Those are slower, so they are used
+//! only while such a replica is connected, also further down a chain, or could still continue from
+//! the backlog.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::RdbCompat;
 use ringfort_replication::primary::readable_versions;
 
+use crate::link::acknowledge_sync;
 use crate::{Context, Replica, ReplicaSession};
 
 /// Returns whether the replica of `session` is not known to have field TTLs.
@@ -30,15 +31,41 @@ pub fn may_lack_field_ttls(cx: &impl Context, session: &ReplicaSession) -> bool 
 pub fn update(cx: &mut impl Context) {
     let shared = &cx.replication().shared;
     let log = &shared.history.log;
-    let is_connected = shared.replicas().iter().any(|replica| replica.may_lack_field_ttls);
+    let is_connected = shared.replicas().iter().any(|replica| needs_older_forms(replica));
     let left_at = shared.older_replica_left_at.load(Relaxed);
     let may_return = log.is_active() && (log.first()..=log.written_end()).contains(&left_at);
-    cx.keyspace_mut().settings.has_replica_without_field_ttls = is_connected || may_return;
+    let has_older_replica = is_connected || may_return;
+    shared.has_older_replica.store(has_older_replica, Relaxed);
+    cx.keyspace_mut().settings.has_replica_without_field_ttls = has_older_replica;
+}
+
+fn needs_older_forms(replica: &Replica) -> bool {
+    replica.may_lack_field_ttls || replica.has_older_replica.load(Relaxed)
+}
+
+/// Tells all workers, and this node's own primary, of a replica that may lack field TTLs.
+pub fn note_arrived<C: Context>(cx: &mut C) {
+    // This worker's next command may precede the message.
+    update(cx);
+    cx.post_all(|cx: &mut C| {
+        update(cx);
+        acknowledge_sync(cx);
+    });
+}
+
+/// Handles an acknowledgement of `replica`, which says whether an older replica is below it.
+pub fn note_report(cx: &mut impl Context, replica: &Replica, has_older_replica: bool) {
+    if replica.has_older_replica.load(Relaxed) != has_older_replica {
+        replica.has_older_replica.store(has_older_replica, Relaxed);
+        if has_older_replica {
+            note_arrived(cx);
+        }
+    }
 }
 
 /// Handles the end of a connection, before its `replica` leaves the list of replicas.
 pub fn note_left(cx: &impl Context, replica: &Replica) {
-    if replica.may_lack_field_ttls {
+    if needs_older_forms(replica) {
         let end = cx.history().log.written_end();
         cx.replication().shared.older_replica_left_at.store(end, Relaxed);
     }

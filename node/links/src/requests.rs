@@ -2,7 +2,7 @@
 //! connection.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
-use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use ringfort_cluster::id::NodeId;
@@ -68,9 +68,16 @@ pub fn replconf<C: Context>(
     }
     let request = parse_replconf(args)?;
     let has_version = request.options.iter().any(|it| matches!(it, ReplconfOption::Version(_)));
+    let has_older_replica = request.options.contains(&ReplconfOption::OlderReplica);
     for option in request.options {
         match option {
+            ReplconfOption::OlderReplica => {}
             ReplconfOption::Ack { offset, fsynced } => {
+                if let Some(replica) =
+                    connection.kind().replica().and_then(|session| session.shared.as_ref())
+                {
+                    older_replicas::note_report(cx, replica, has_older_replica);
+                }
                 acknowledged(cx, connection, offset, fsynced.unwrap_or(0));
             }
             ReplconfOption::Received(_) | ReplconfOption::Cancel => {
@@ -321,6 +328,7 @@ fn describe_replica<C: Context>(cx: &C, connection: &mut Connection<C>) -> Optio
         reads_open_slots: session.version >= READS_OPEN_SLOTS,
         takes_successors: session.version >= TAKES_SUCCESSORS,
         may_lack_field_ttls: older_replicas::may_lack_field_ttls(cx, session),
+        has_older_replica: AtomicBool::new(false),
         member: session.member,
         ticket: session.ticket,
         throttle: Mutex::default(),
@@ -354,9 +362,7 @@ fn attach<C: Context>(
     }
     drop(replicas);
     if replica.may_lack_field_ttls {
-        // This worker's next command may precede the message.
-        older_replicas::update(cx);
-        cx.post_all(older_replicas::update);
+        older_replicas::note_arrived(cx);
     }
     session.shared = Some(replica);
 }

@@ -229,6 +229,23 @@ fn redis_7_applies_a_restored_hash_with_field_ttls() {
     assert_field_ttl(&ours, "copy");
 }
 
+/// Regression: a server without field TTLs keeps such a transaction behind another replica too.
+#[test]
+fn redis_7_behind_a_replica_applies_the_writes_around_field_ttls() {
+    let primary = Server::Ours(1).node();
+    let middle = replica_of(&primary, Server::Ours(1));
+    let redis = replica_of(&middle, Server::Redis);
+    // The acknowledgement of this write reports the older replica.
+    let mut client = primary.connect();
+    client.run("SET n 0");
+    assert_eq!(client.run("WAIT 1 0"), Reply::Integer(1));
+    run_all(&primary, &["MULTI", &format!("HSETEX h PXAT {FAR} FIELDS 1 f v"), "INCR n", "EXEC"]);
+    wait_until_caught_up(&primary, &redis);
+    assert_eq!(redis.connect().run("GET n"), Reply::bulk("1"));
+    assert_eq!(redis.connect().run("HGET h f"), Reply::bulk("v"));
+    assert_field_ttl(&middle, "h");
+}
+
 #[test]
 fn newer_data_reaches_redis_8() {
     let Some(redis) = NewerPeer::Redis.start() else { return };

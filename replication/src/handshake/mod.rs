@@ -9,7 +9,9 @@ mod replconf;
 mod replica;
 
 pub use release::PrimaryFacts;
-pub use replconf::{ReplconfOption, ReplconfRequest, ReplicaCapabilities, parse_replconf};
+pub use replconf::{
+    OLDER_REPLICA, ReplconfOption, ReplconfRequest, ReplicaCapabilities, parse_replconf,
+};
 pub use replica::{
     Handshake, HandshakeError, HandshakeOutcome, ReplicaHandshakeConfig, SyncRequest,
 };

@@ -95,6 +95,8 @@ pub enum ReplconfOption {
     ClusterNodeId(Vec<u8>),
     /// The replica has applied `offset` bytes of the stream, and has `fsynced` of them on disk.
     Ack { offset: u64, fsynced: Option<u64> },
+    /// Accompanies an ACK: a replica of the sender may lack the commands for field TTLs.
+    OlderReplica,
     /// The primary requests an immediate ACK.
     GetAck,
     /// `REPLCONF rdb-only`: whether the client wants only the snapshot, not the replication stream
@@ -118,6 +120,9 @@ pub enum ReplconfOption {
     /// The following PSYNC comes from a member of a synchronous shard.
     Ticket(Ticket),
 }
+
+/// The name of [`ReplconfOption::OlderReplica`]. Other servers ignore what follows an ACK.
+pub const OLDER_REPLICA: &str = "ringfort-older-replica";
 
 /// A parsed REPLCONF command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,6 +151,9 @@ pub fn parse_replconf(args: &Args<'_>) -> Result<ReplconfRequest, Error> {
             ReplconfOption::Version(version(value)?)
         } else if args.is(at, "ack") {
             options.extend(ack(args, at));
+            if args.is(args.len() - 2, OLDER_REPLICA) {
+                options.push(ReplconfOption::OlderReplica);
+            }
             return Ok(ReplconfRequest { options, answered: false });
         } else if args.is(at, "getack") {
             options.push(ReplconfOption::GetAck);

@@ -43,6 +43,7 @@ use ringfort_apply::errors::{FatalError, take_fatal};
 use ringfort_apply::history::adopt_dialect;
 use ringfort_core::propagation::commands::LONG_BYTES_MIN;
 use ringfort_persistence::append_only::progress::await_sync;
+use ringfort_replication::handshake::OLDER_REPLICA;
 use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, StreamCursor};
 use ringfort_replication::synchronous::{Record, Words};
 use ringfort_resp::args::Args;
@@ -617,6 +618,9 @@ fn push_ack(output: &mut Vec<u8>, shared: &LinksShared) {
     let (applied, synced) = (applied.to_string(), synced.map(|synced| synced.to_string()));
     let mut words = vec!["REPLCONF", "ACK", &applied];
     words.extend(synced.iter().flat_map(|synced| ["FACK", synced]));
+    if shared.has_older_replica.load(Relaxed) {
+        words.extend([OLDER_REPLICA, "1"]);
+    }
     write_command(output, words.into_iter().map(str::as_bytes));
 }
 
