@@ -5,7 +5,9 @@ use super::shard::{
     wait_for_reason, write_keys,
 };
 use crate::common::append_only::{kill, run_all, wait_for_info};
-use crate::common::replication::{Stopped, config_set, promote, syncs, write_bytes};
+use crate::common::replication::{
+    Stopped, assert_same_data, config_set, promote, syncs, wait_until_caught_up, write_bytes,
+};
 use crate::common::{Node, eventually};
 
 /// Waits until `source` has sent a whole snapshot to `receiver`, whose load is delayed.
@@ -95,4 +97,19 @@ fn a_member_with_an_aof_can_vote_after_a_shutdown_during_its_load() {
     for load_mode in ["disabled", "swapdb"] {
         check_shutdown_during_load(["--appendonly", "yes"], load_mode);
     }
+}
+
+/// Regression: a member gets past a command that it cannot apply, and acknowledges writes again.
+#[test]
+fn a_member_bypasses_a_failing_command_with_a_full_sync() {
+    let [primary, _other, stuck] =
+        shard_of([member(1), member(1), member(2).option("--databases", "2")]);
+    let before = syncs(&primary).full;
+    // The snapshot has nothing of the database that the member lacks.
+    run_all(&mut primary.connect(), &["SELECT 5", "SET gone v", "DEL gone"]);
+    write_keys(&primary, "new");
+    wait_until_caught_up(&primary, &stuck);
+    assert_same_data(&[&primary, &stuck]);
+    assert_eq!(syncs(&primary).full, before + 1);
+    wait_for_field(&stuck, "quorum_log_complete", "1");
 }

@@ -137,7 +137,7 @@ fn main_config(
     let suspended = incoming(cx).filter(|_| request.resumes);
     let ask = match suspended.and_then(|sync| sync.resume_point()) {
         Some(point) => SyncRequest::Resume(point),
-        None if request.wants_snapshot && ticket.is_none() => {
+        None if request.wants_snapshot => {
             ringfort_server::warning!(
                 "Asking the primary for a full sync, to get past the command that cannot be applied"
             );

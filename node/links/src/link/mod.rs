@@ -412,10 +412,7 @@ pub fn break_link<C: Context>(cx: &mut C, connection: &mut Connection<C>, reason
     update_follower(cx, |follower, now_ms| follower.handle_fault(reason, now_ms));
     if let Some(link) = connection.kind_mut().link_mut() {
         link.is_broken = true;
-        // A member's link always names its position, on which elections rely.
-        if !link.is_synchronous {
-            update_follower(cx, |follower, now_ms| follower.handle_failed_command(now_ms));
-        }
+        update_follower(cx, |follower, now_ms| follower.handle_failed_command(now_ms));
     }
     connection.close_after_reply();
     cx.server_mut().mark_dirty(connection.index(), connection);
