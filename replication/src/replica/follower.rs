@@ -22,6 +22,9 @@ use crate::identity::Replid;
 const PAUSE_MS_MIN: u64 = 1000;
 const PAUSE_MS_MAX: u64 = 30_000;
 
+/// The pause after a partial write starts again at its minimum if none has occurred for this long.
+const PARTIAL_WRITE_MEMORY_MS: u64 = 3_600_000;
+
 /// The pause between two requests for the replication ID of a refused primary.
 const POLL_MS: u64 = 5000;
 
@@ -129,6 +132,12 @@ struct Sync {
     suspended_since_ms: Option<u64>,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct PartialWrite {
+    at_ms: u64,
+    pause_ms: u64,
+}
+
 #[derive(Debug, Default)]
 pub struct Follower {
     report: LinkReport,
@@ -143,6 +152,8 @@ pub struct Follower {
     /// The connection has ended, but its remaining commands cannot be applied yet.
     is_stranded: bool,
     detour: Detour,
+    /// When the last write was applied only in part, and the pause that followed.
+    partial_write: Option<PartialWrite>,
     actions: VecDeque<FollowerAction>,
 }
 
@@ -159,6 +170,7 @@ impl Follower {
         (self.retry, self.pause_ms, self.accepts_omissions) =
             (Retry::AfterPause, PAUSE_MS_MIN, true);
         self.detour = Detour::default();
+        self.partial_write = None;
         self.begin_attempt();
     }
 
@@ -229,6 +241,16 @@ impl Follower {
     /// Handles a [fault](Follower::handle_fault) in the stream, which a full sync would bypass.
     pub fn handle_failed_command(&mut self, now_ms: u64) {
         self.detour.handle_failed_command(now_ms);
+    }
+
+    /// Handles a [fault](Follower::handle_fault) after which only a full sync can follow. Applied
+    /// commands do not reset this pause, or a repeated write would keep the primary taking
+    /// snapshots. It stays shorter than a detour's, because the replica serves no reads meanwhile.
+    pub fn handle_partial_write(&mut self, now_ms: u64) {
+        let is_recent = |last: &PartialWrite| now_ms < last.at_ms + PARTIAL_WRITE_MEMORY_MS;
+        let doubled_ms = self.partial_write.filter(is_recent).map_or(0, |last| 2 * last.pause_ms);
+        let pause_ms = doubled_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+        self.partial_write = Some(PartialWrite { at_ms: now_ms, pause_ms });
     }
 
     /// Handles data that cannot be applied. The caller closes the link, if there is one.
@@ -315,7 +337,8 @@ impl Follower {
         if retry == Retry::AtOnce || !self.is_following {
             return self.begin_attempt();
         }
-        self.stage = Stage::Pausing { until_ms: now_ms + self.pause_ms };
+        let resync_at_ms = self.partial_write.map_or(0, |last| last.at_ms + last.pause_ms);
+        self.stage = Stage::Pausing { until_ms: resync_at_ms.max(now_ms + self.pause_ms) };
         if retry == Retry::AfterFault {
             self.pause_ms = (2 * self.pause_ms).min(PAUSE_MS_MAX);
         }

@@ -340,12 +340,13 @@ pub fn break_link_after_error<C: Context>(cx: &mut C, connection: &mut Connectio
 }
 
 /// Forces a full sync if the data matches no offset after `error`.
-fn forget_history_if_partial(cx: &impl Context, error: &FatalError) {
+fn forget_history_if_partial(cx: &mut impl Context, error: &FatalError) {
     if error.is_partial {
         ringfort_server::warning!(
             "A transaction or batch was applied only in part. A full sync is required."
         );
         lose_data(&cx.replication().shared);
+        update_follower(cx, |follower, now_ms| follower.handle_partial_write(now_ms));
     }
 }
 

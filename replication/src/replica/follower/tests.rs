@@ -51,6 +51,25 @@ fn faults_double_the_pause_until_a_command_is_applied() {
     }
 }
 
+/// Regression: a transaction that keeps failing partway causes ever fewer full syncs.
+#[test]
+fn partial_writes_double_the_pause_despite_applied_commands() {
+    let mut follower = linked();
+    let mut now_ms = 0;
+    for (quiet_ms, pause_ms) in [(0, 1000), (0, 2000), (0, 4000), (PARTIAL_WRITE_MEMORY_MS, 1000)] {
+        now_ms += quiet_ms;
+        follower.handle_streaming();
+        follower.handle_fault("refused in a transaction", now_ms);
+        follower.handle_partial_write(now_ms);
+        follower.handle_applied();
+        follower.handle_link_closed(now_ms);
+        now_ms += pause_ms;
+        assert_eq!(follower.next_timeout_ms(), Some(now_ms));
+        follower.tick(TIMEOUT_MS, now_ms);
+        connect(&mut follower);
+    }
+}
+
 #[test]
 fn a_connection_to_the_previous_primary_is_not_used() {
     let mut follower = Follower::default();
