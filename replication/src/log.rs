@@ -240,6 +240,19 @@ impl Log {
         self.append_bytes(bytes, |_, range| self.note_other_commands(&range))
     }
 
+    /// Like [`Log::append_raw`]. If there is an AOF, it gets the commands that `for_aof` returns
+    /// instead, if any.
+    pub fn append_raw_split(&self, bytes: &[u8], for_aof: impl FnOnce() -> Option<Vec<u8>>) {
+        let substitutes = self.lock().substitutes.upgrade();
+        let substituted = substitutes.and_then(|substitutes| Some((substitutes, for_aof()?)));
+        self.append_bytes(bytes, |_, range| {
+            self.note_other_commands(&range);
+            if let Some((substitutes, bytes)) = substituted {
+                substitutes.push(Substitute { range, bytes });
+            }
+        });
+    }
+
     /// Appends a command that needs no database (PING, REPLCONF GETACK) to the replication log,
     /// without a SELECT. Returns the new end offset.
     pub fn append_keyless(&self, command: &[u8]) -> u64 {

@@ -17,6 +17,7 @@ mod parallel_apply;
 mod partial_resync;
 mod promotion;
 mod redis_stack;
+mod relative_ttls;
 mod role_changes;
 mod roles;
 mod second_channel;

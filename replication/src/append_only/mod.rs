@@ -1,7 +1,8 @@
 //! The append-only file (AOF) format, without IO: the list of files ([`manifest`]), filtering the
 //! replication log for them ([`filter`]), parsing them ([`scan`]), and converting a snapshot to
 //! commands ([`rdb_to_commands`]). [`damage`] diagnoses a file that cannot be parsed to its end.
-//! A synchronous member adds [`checkpoints`] with its position.
+//! A synchronous member adds [`checkpoints`] with its position, and a replica of Redis 6 converts
+//! [`relative_ttls`].
 //! [`writer`] and [`rewrites`] are the state machines that write it.
 
 pub mod checkpoints;
@@ -9,6 +10,7 @@ pub mod damage;
 pub mod filter;
 pub mod manifest;
 pub mod rdb_to_commands;
+pub mod relative_ttls;
 pub mod rewrites;
 pub mod scan;
 pub mod writer;

@@ -42,7 +42,9 @@ use incoming::{incoming, receive_sync};
 use ringfort_apply::errors::{FatalError, take_fatal};
 use ringfort_apply::history::adopt_dialect;
 use ringfort_core::propagation::commands::LONG_BYTES_MIN;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_persistence::append_only::progress::await_sync;
+use ringfort_replication::append_only::relative_ttls::with_absolute_ttls;
 use ringfort_replication::handshake::OLDER_REPLICA;
 use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, StreamCursor};
 use ringfort_replication::synchronous::{Record, Words};
@@ -311,10 +313,14 @@ fn log_applied(cx: &mut impl Context, bytes: &[u8], database: usize) {
     if bytes.len() >= LONG_BYTES_MIN {
         ringfort_heap::purge_now(bytes.len());
     }
-    if cx.replication().records.is_empty() {
-        cx.history().log.append_raw(bytes);
-    } else {
+    if !cx.replication().records.is_empty() {
         log_with_records(cx, bytes);
+    } else if cx.history().dialect() == Dialect::RedisStack {
+        // This is also the dialect of Redis 6, whose TTLs are relative.
+        let now_ms = cx.now().wall_ms;
+        cx.history().log.append_raw_split(bytes, || with_absolute_ttls(bytes, now_ms));
+    } else {
+        cx.history().log.append_raw(bytes);
     }
     cx.stream_mut().database = database;
     if !cx.replication().is_link_starved {
