@@ -25,6 +25,8 @@ pub struct History {
     machine: Mutex<history::History>,
     is_whole: AtomicBool,
     has_local_writes: AtomicBool,
+    /// See [`History::take_new_local_write`].
+    has_new_local_write: AtomicBool,
     has_evicted: AtomicBool,
     /// An index into [`Dialect::ALL`].
     dialect: AtomicU8,
@@ -57,6 +59,7 @@ impl History {
             machine: Mutex::new(history::History::new(replid, Arc::clone(&engine.log))),
             is_whole: AtomicBool::new(false),
             has_local_writes: AtomicBool::new(false),
+            has_new_local_write: AtomicBool::new(false),
             has_evicted: AtomicBool::new(false),
             dialect: AtomicU8::new(Dialect::default() as u8),
         }
@@ -116,9 +119,18 @@ impl History {
     /// Records a client's write to this replica. Only the first one takes the lock.
     #[cold]
     pub fn note_local_write(&self) {
+        // A store by every write would make the workers contend.
+        if !self.has_new_local_write.load(Relaxed) {
+            self.has_new_local_write.store(true, Relaxed);
+        }
         if !self.has_local_writes() {
             self.update(|it| it.note_local_write());
         }
+    }
+
+    /// Returns whether a client has written to this replica since the last call.
+    pub fn take_new_local_write(&self) -> bool {
+        self.has_new_local_write.swap(false, Relaxed)
     }
 
     /// Records an eviction on this replica, and returns whether it is the first.

@@ -156,6 +156,21 @@ fn a_writable_replica_stores_its_own_writes_at_shutdown() {
     assert_eq!(replica.connect().run("GET local").text(), "value");
 }
 
+/// Regression: a writable replica stores its clients' writes without a shutdown or a command.
+#[test]
+fn a_writable_replica_stores_its_own_writes_in_the_background() {
+    let primary = Server::Ours(1).node();
+    let mut replica = writable_replica(&primary, 4);
+    let before = number(&replica, "aof_rewrites");
+    run_all(&mut replica.connect(), &["SET local value"]);
+    eventually("a rewrite starts", || (number(&replica, "aof_rewrites") > before).then_some(()));
+    assert_eq!(wait_for_rewrite(&mut replica.connect()), "ok");
+    replica.signal(libc::SIGKILL);
+    replica.wait();
+    replica.start_again();
+    assert_eq!(replica.connect().run("GET local").text(), "value");
+}
+
 #[test]
 fn writes_wait_while_a_promotion_stores_the_earlier_ones() {
     let primary = Server::Ours(1).node();

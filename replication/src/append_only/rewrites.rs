@@ -5,6 +5,11 @@ const RETRY_MS: u64 = 1000;
 
 const DOUBLINGS_MAX: u64 = 6;
 
+/// A replica's own writes wait at least this long for their rewrite, and this many times as long
+/// as the last one took. That bounds the share of time that such rewrites take.
+const LOCAL_WRITES_DELAY_MS_MIN: u64 = 5000;
+const LOCAL_WRITES_DELAY_FACTOR: u64 = 20;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RewriteReport {
     /// When the running rewrite started, in monotonic milliseconds. `None` if none is running.
@@ -33,6 +38,8 @@ pub enum RewriteReason {
     Growth {
         percent: u64,
     },
+    /// Clients have written to this replica. Its log, and so its AOF, lacks those writes.
+    LocalWrites,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +54,12 @@ pub struct Rewrites {
     report: RewriteReport,
     retry_at_ms: u64,
     repair_at_ms: u64,
+    /// How long the last successful rewrite took.
+    took_ms: u64,
+    /// The time of the first local write that no rewrite has begun to store.
+    local_write_ms: Option<u64>,
+    /// The running rewrite stores local writes.
+    has_local_writes: bool,
 }
 
 impl Rewrites {
@@ -74,10 +87,27 @@ impl Rewrites {
             None
         } else if is_scheduled || is_unusable {
             Some(RewriteReason::Needed)
+        } else if limit.percent > 0 && self.are_local_writes_due(now_ms) {
+            Some(RewriteReason::LocalWrites)
         } else {
             let has_grown = bytes > limit.bytes_min && (1..=percent).contains(&limit.percent);
             has_grown.then_some(RewriteReason::Growth { percent })
         }
+    }
+
+    fn are_local_writes_due(&self, now_ms: u64) -> bool {
+        let delay_ms = LOCAL_WRITES_DELAY_MS_MIN.max(LOCAL_WRITES_DELAY_FACTOR * self.took_ms);
+        self.local_write_ms.is_some_and(|written_ms| now_ms >= written_ms + delay_ms)
+    }
+
+    /// Handles a client's write to this replica, which has an AOF.
+    pub fn handle_local_write(&mut self, now_ms: u64) {
+        self.local_write_ms.get_or_insert(now_ms);
+    }
+
+    /// Handles a node that has no AOF, or no local writes any more.
+    pub fn forget_local_writes(&mut self) {
+        self.local_write_ms = None;
     }
 
     /// Returns whether a failed sync may cause a rewrite now. A disk may accept each base, and still
@@ -89,9 +119,15 @@ impl Rewrites {
     pub fn handle_started(&mut self, now_ms: u64) {
         (self.report.since_ms, self.report.is_scheduled) = (Some(now_ms), false);
         self.report.rewrites += 1;
+        self.has_local_writes = self.local_write_ms.take().is_some();
     }
 
     pub fn handle_ended(&mut self, outcome: RewriteOutcome, now_ms: u64) {
+        if matches!(outcome, RewriteOutcome::Written { .. }) {
+            self.took_ms = self.report.since_ms.map_or(0, |since_ms| now_ms - since_ms);
+        } else if self.has_local_writes {
+            self.handle_local_write(now_ms);
+        }
         let report = &mut self.report;
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
         match outcome {
@@ -136,6 +172,23 @@ mod tests {
         let growth = RewriteReason::Growth { percent: 100 };
         assert_eq!(rewrites.due(false, 4000, LIMIT, 0), Some(growth));
         assert_eq!(rewrites.due(false, 4000, GrowthLimit { percent: 0, ..LIMIT }, 0), None);
+    }
+
+    #[test]
+    fn local_writes_wait_in_proportion_to_a_rewrite_until_one_succeeds() {
+        let mut rewrites = Rewrites::default();
+        rewrites.handle_started(0);
+        rewrites.handle_ended(RewriteOutcome::Written { bytes: 10 }, 1000);
+        rewrites.handle_local_write(2000);
+        let due = [21_999, 22_000].map(|now_ms| rewrites.due(false, 0, LIMIT, now_ms));
+        assert_eq!(due, [None, Some(RewriteReason::LocalWrites)]);
+        assert_eq!(rewrites.due(false, 0, GrowthLimit { percent: 0, ..LIMIT }, 22_000), None);
+        rewrites.handle_started(22_000);
+        rewrites.handle_ended(RewriteOutcome::Cancelled, 22_000);
+        assert_eq!(rewrites.due(false, 0, LIMIT, 42_000), Some(RewriteReason::LocalWrites));
+        rewrites.handle_started(42_000);
+        rewrites.handle_ended(RewriteOutcome::Written { bytes: 10 }, 43_000);
+        assert_eq!(rewrites.due(false, 0, LIMIT, 99_000), None);
     }
 
     #[test]

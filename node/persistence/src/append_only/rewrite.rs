@@ -44,8 +44,8 @@ pub fn start_rewrite(cx: &mut impl Context) -> bool {
 }
 
 /// Starts an AOF rewrite if one was scheduled, the AOF has grown enough, an fsync has failed,
-/// or the AOF is enabled but not yet started. Does nothing during the backoff after a failed
-/// rewrite.
+/// the AOF lacks a replica's own writes, or it is enabled but not yet started. Does nothing during
+/// the backoff after a failed rewrite.
 pub fn rewrite_if_due(cx: &mut impl Context) {
     let file = &cx.persistence().shared.append_only;
     let persistence = &cx.config().persistence;
@@ -53,17 +53,25 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
     let may_repair = lock(&file.rewrites).may_repair(cx.now().mono_ms());
     let is_unusable =
         appender.as_ref().map_or(persistence.appendonly, |it| may_repair && it.needs_rewrite());
+    if appender.is_none() || !cx.history().has_local_writes() {
+        lock(&file.rewrites).forget_local_writes();
+    } else if cx.history().take_new_local_write() {
+        lock(&file.rewrites).handle_local_write(cx.now().mono_ms());
+    }
     let bytes = appender.map_or(0, |appender| appender.bytes());
     let limit = GrowthLimit {
         bytes_min: persistence.auto_aof_rewrite_min_size_bytes as u64,
         percent: persistence.auto_aof_rewrite_percentage.into(),
     };
     let due = lock(&file.rewrites).due(is_unusable, bytes, limit, cx.now().mono_ms());
-    if let Some(reason) = due
-        && start_rewrite(cx)
-        && let RewriteReason::Growth { percent } = reason
-    {
-        ringfort_server::notice!("The AOF has grown by {percent}%, which triggers a rewrite");
+    match due.filter(|_| start_rewrite(cx)) {
+        Some(RewriteReason::Growth { percent }) => {
+            ringfort_server::notice!("The AOF has grown by {percent}%, which triggers a rewrite");
+        }
+        Some(RewriteReason::LocalWrites) => {
+            ringfort_server::notice!("Rewriting the AOF, to store this replica's own writes");
+        }
+        Some(RewriteReason::Needed) | None => {}
     }
 }
 
