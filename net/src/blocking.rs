@@ -61,7 +61,10 @@ fn spawn_boxed(name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<Thread>
         cpu::unpin();
         work();
     };
-    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(|it| it.thread().clone())
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(work)
+        .map(|handle| handle.thread().clone())
 }
 
 /// A background thread, started in advance, that runs jobs in order. It exits after its last handle

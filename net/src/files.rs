@@ -165,7 +165,11 @@ fn make_executor() -> Result<LocalExecutor, String> {
     probed.map_err(|error| RingError::new(error).to_string())?;
     let _ = thread::Builder::new().spawn(|| ()).map_err(no_thread)?.join();
     let builder = LocalExecutorBuilder::new(Placement::Unbound);
-    builder.io_memory(IO_MEMORY_BYTES).preempt_timer(NEVER).make().map_err(|it| it.to_string())
+    builder
+        .io_memory(IO_MEMORY_BYTES)
+        .preempt_timer(NEVER)
+        .make()
+        .map_err(|error| error.to_string())
 }
 
 fn no_thread(error: io::Error) -> String {

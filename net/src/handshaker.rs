@@ -130,21 +130,23 @@ impl Thread {
     }
 
     fn advance(&mut self, number: u64) {
-        let Some(mut it) = self.under_way.remove(&number) else { return };
-        let outcome = match it.handshake.advance(&mut it.socket) {
-            Ok(HandshakeProgress::WantsRead) => return self.watch(number, it, EventFlags::IN),
-            Ok(HandshakeProgress::WantsWrite) => return self.watch(number, it, EventFlags::OUT),
-            Ok(HandshakeProgress::Done) => it.handshake.finish(),
+        let Some(mut active) = self.under_way.remove(&number) else { return };
+        let outcome = match active.handshake.advance(&mut active.socket) {
+            Ok(HandshakeProgress::WantsRead) => return self.watch(number, active, EventFlags::IN),
+            Ok(HandshakeProgress::WantsWrite) => {
+                return self.watch(number, active, EventFlags::OUT);
+            }
+            Ok(HandshakeProgress::Done) => active.handshake.finish(),
             Err(fault) => Err(fault),
         };
-        let _ = epoll::delete(&self.epoll, &it.socket);
-        let socket = it.socket;
-        let _ = it.outcome.send(outcome.map(|tls| Stream::with_tls(socket, tls)));
+        let _ = epoll::delete(&self.epoll, &active.socket);
+        let socket = active.socket;
+        let _ = active.outcome.send(outcome.map(|tls| Stream::with_tls(socket, tls)));
     }
 
-    fn watch(&mut self, number: u64, mut it: Box<ActiveHandshake>, wanted: EventFlags) {
-        let (socket, data) = (&it.socket, EventData::new_u64(number));
-        let watched = match it.awaited.replace(wanted) {
+    fn watch(&mut self, number: u64, mut active: Box<ActiveHandshake>, wanted: EventFlags) {
+        let (socket, data) = (&active.socket, EventData::new_u64(number));
+        let watched = match active.awaited.replace(wanted) {
             Some(before) if before == wanted => Ok(()),
             Some(_) => epoll::modify(&self.epoll, socket, data, wanted).map_err(io::Error::from),
             None => {
@@ -152,8 +154,8 @@ impl Thread {
             }
         };
         match watched {
-            Ok(()) => drop(self.under_way.insert(number, it)),
-            Err(error) => drop(it.outcome.send(Err(TlsError::Io(error)))),
+            Ok(()) => drop(self.under_way.insert(number, active)),
+            Err(error) => drop(active.outcome.send(Err(TlsError::Io(error)))),
         }
     }
 }

@@ -115,7 +115,8 @@ pub fn is_stale_socket(path: &Path) -> bool {
         socket.set_nonblocking(true)?;
         socket.connect(&SockAddr::unix(path)?)
     };
-    is_socket(path) && connect().is_err_and(|it| it.kind() == io::ErrorKind::ConnectionRefused)
+    is_socket(path)
+        && connect().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 fn is_socket(path: &Path) -> bool {

@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn insertions_are_sent_at_their_offsets() {
-        let insertions = [(0, "1"), (2, "22"), (2, "3"), (3, "4")].map(|(at, it)| (at, it.into()));
+        let insertions =
+            [(0, "1"), (2, "22"), (2, "3"), (3, "4")].map(|(at, text)| (at, text.into()));
         for buffer in ["abc", "abcd"] {
             let spliced = Spliced { buffer: buffer.into(), insertions: insertions.to_vec() };
             let mut unsent = Unsent::new(Payload::Spliced(Box::new(spliced)));

@@ -118,7 +118,9 @@ mod tests {
             let create = |options| {
                 scope.spawn(move || Some(drivers.create(options).ok()?.receive_buffer_bytes()))
             };
-            [good, DriverOptions { entries: 0, ..good }].map(create).map(|it| it.join().unwrap())
+            [good, DriverOptions { entries: 0, ..good }]
+                .map(create)
+                .map(|thread| thread.join().unwrap())
         })
     }
 

@@ -180,7 +180,9 @@ impl SimulatedDriver {
 
     fn release(&mut self, index: u32) -> OwnedFd {
         let (number, socket) = self.attached[index as usize].take().expect("it is attached");
-        self.network.0.borrow_mut().workers[self.worker].attached.retain(|it| *it != number);
+        self.network.0.borrow_mut().workers[self.worker]
+            .attached
+            .retain(|attached| *attached != number);
         self.completions.push_back(Completion::Closed { index });
         socket
     }
@@ -241,7 +243,7 @@ impl Driver for SimulatedDriver {
 
     fn detach(&mut self, index: u32) -> Option<OwnedFd> {
         let has_input = self.completions.iter().any(|completion| {
-            matches!(completion, Completion::Received { index: it, .. } if *it == index)
+            matches!(completion, Completion::Received { index: receiver, .. } if *receiver == index)
         });
         if has_input || !self.with_pipe(index, |pipe| pipe.is_paused && !pipe.has_ended) {
             return None;

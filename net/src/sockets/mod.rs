@@ -175,13 +175,17 @@ impl Sockets {
     /// becomes stale. Returns `None`, and changes nothing, if the connection has ended, or still has
     /// a send in flight or input to deliver; the event that ends that state wakes this thread.
     pub fn detach(&mut self, slot: ConnectionSlot) -> Option<Stream> {
-        self.connection(slot).filter(|it| !it.is_sending && !it.has_ended)?;
+        self.connection(slot)
+            .filter(|connection| !connection.is_sending && !connection.has_ended)?;
         if self.ready.iter().any(|(of, _)| *of == slot) {
             return None;
         }
         let socket = self.driver.detach(slot.index)?;
         let encrypted = self.connections[slot.index as usize].retire();
-        Some(Stream { socket, tls: encrypted.map(|it| Box::new(it.into_established())) })
+        Some(Stream {
+            socket,
+            tls: encrypted.map(|encrypted| Box::new(encrypted.into_established())),
+        })
     }
 
     /// Shuts a connection's socket down in both directions, after sending the final TLS alert if
@@ -209,7 +213,9 @@ impl Sockets {
     /// because the output then really is truncated.
     fn send_final_alert(&mut self, slot: ConnectionSlot) {
         let idle = self.connection_mut(slot).filter(|connection| !connection.is_sending);
-        if let Some(record) = idle.and_then(|it| it.encrypted.as_mut()?.final_alert()) {
+        if let Some(record) =
+            idle.and_then(|connection| connection.encrypted.as_mut()?.final_alert())
+        {
             send_best_effort(self.driver.socket(slot.index), &record);
         }
     }
@@ -226,12 +232,16 @@ impl Sockets {
     }
 
     fn connection(&self, slot: ConnectionSlot) -> Option<&Connection> {
-        self.connections.get(slot.index as usize).filter(|it| it.generation == slot.generation)
+        self.connections
+            .get(slot.index as usize)
+            .filter(|connection| connection.generation == slot.generation)
     }
 
     #[inline]
     fn connection_mut(&mut self, slot: ConnectionSlot) -> Option<&mut Connection> {
-        self.connections.get_mut(slot.index as usize).filter(|it| it.generation == slot.generation)
+        self.connections
+            .get_mut(slot.index as usize)
+            .filter(|connection| connection.generation == slot.generation)
     }
 
     // --- Sending ---

@@ -56,7 +56,7 @@ fn buffers_and_pieces_of_any_length_arrive_through_buffers_of_any_size(backend: 
         for lengths in lists {
             let mut bytes = (0..=250).cycle();
             let pieces: Vec<Bytes> =
-                lengths.iter().map(|it| bytes.by_ref().take(*it).collect()).collect();
+                lengths.iter().map(|length| bytes.by_ref().take(*length).collect()).collect();
             let whole = pieces.concat();
             sockets.send_pieces(slot, pieces);
             let (received, sent) = transfer(&mut sockets, whole.len());
@@ -119,7 +119,7 @@ fn a_connection_continues_on_another_driver(backend: Backend) {
     let mut drivers = [(); 2].map(|()| crate::open(backend, DriverOptions::default()));
     let sent: Vec<u8> = (0..=250).cycle().take(5000).collect();
     let records: Vec<u8> =
-        sent.chunks(300).flat_map(|it| client.cipher.seal(&[it]).unwrap()).collect();
+        sent.chunks(300).flat_map(|chunk| client.cipher.seal(&[chunk]).unwrap()).collect();
     let (mut stream, mut received) = (Stream::with_tls(near, server), Vec::new());
     for (turn, part) in records.chunks(97).enumerate() {
         let sockets = &mut drivers[turn % 2];

@@ -69,13 +69,13 @@ impl Certificate {
 
     /// Reads the fields of the signed part of `der`.
     fn read(fields: &mut Reader, der: CertificateDer<'static>) -> Result<Certificate> {
-        let version =
-            fields.take_opt_constructed_if(Tag::CTX_0, |it| asn1::required(it, Tag::INTEGER))?;
+        let version = fields
+            .take_opt_constructed_if(Tag::CTX_0, |content| asn1::required(content, Tag::INTEGER))?;
         let serial = asn1::required(fields, Tag::INTEGER)?;
         let signature_algorithm = algorithm::read(fields)?;
         let issuer = Name::read(fields)?;
-        let (not_before_s, not_after_s) =
-            fields.take_sequence(|it| Ok((asn1::time_s(it)?, asn1::time_s(it)?)))?;
+        let (not_before_s, not_after_s) = fields
+            .take_sequence(|validity| Ok((asn1::time_s(validity)?, asn1::time_s(validity)?)))?;
         let subject = Name::read(fields)?;
         let key = PublicKey::read(fields)?;
         for unique_id in [Tag::CTX_1, Tag::CTX_2] {
@@ -83,7 +83,7 @@ impl Certificate {
         }
         let extensions = fields.take_opt_constructed_if(Tag::CTX_3, Extensions::read)?;
         Ok(Certificate {
-            is_version_1: version.is_none_or(|it| it == [0]),
+            is_version_1: version.is_none_or(|version| version == [0]),
             serial,
             issuer,
             subject,
@@ -177,7 +177,7 @@ impl Certificate {
 
     pub(crate) fn has_supported_signature(&self, algorithms: Algorithms) -> bool {
         let wanted = algorithm::normalize(&self.signature_algorithm);
-        algorithms.iter().any(|it| *it.signature_alg_id() == *wanted)
+        algorithms.iter().any(|algorithm| *algorithm.signature_alg_id() == *wanted)
     }
 
     pub(crate) fn is_signed_by(&self, issuer: &Certificate, algorithms: Algorithms) -> bool {
@@ -185,7 +185,8 @@ impl Certificate {
         // The first byte of a BIT STRING counts its unused bits.
         let [0, signature @ ..] = &signature[..] else { return false };
         let wanted = algorithm::normalize(&self.signature_algorithm);
-        let mut named = algorithms.iter().filter(|it| *it.signature_alg_id() == *wanted);
+        let mut named =
+            algorithms.iter().filter(|algorithm| *algorithm.signature_alg_id() == *wanted);
         algorithm == self.signature_algorithm
             && named.any(|algorithm| issuer.key.has_signed(&signed, signature, *algorithm))
     }

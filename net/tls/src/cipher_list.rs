@@ -121,7 +121,8 @@ mod tests {
     fn check_beside_openssl(list: &str) {
         let output = Command::new("openssl").args(["ciphers", "--", list]).output().unwrap();
         let theirs = String::from_utf8(output.stdout).unwrap();
-        let theirs = theirs.trim().split(':').filter(|it| OF_TLS_12.iter().any(|own| own.0 == *it));
+        let theirs =
+            theirs.trim().split(':').filter(|name| OF_TLS_12.iter().any(|own| own.0 == *name));
         assert_eq!(chosen_by(list), theirs.collect::<Vec<_>>(), "{list}");
     }
 

@@ -94,7 +94,8 @@ impl TlsOptions {
     /// file system.
     pub fn stamps(&self) -> FileStamps {
         let identities = std::iter::once(&self.identity).chain(&self.client_identity);
-        let files = identities.flat_map(|it| [&it.certificate_file, &it.key_file]);
+        let files =
+            identities.flat_map(|identity| [&identity.certificate_file, &identity.key_file]);
         FileStamps::of(files.chain(&self.authorities_file), self.authorities_directory.as_deref())
     }
 
@@ -108,7 +109,9 @@ impl TlsOptions {
             let mut more = files::certificates_in_directory(directory)
                 .map_err(|why| failed(directory, why))?;
             // OpenSSL searches the directory only for subjects that the file lacks.
-            more.retain(|it| found.iter().all(|in_file| in_file.subject != it.subject));
+            more.retain(|certificate| {
+                found.iter().all(|in_file| in_file.subject != certificate.subject)
+            });
             found.extend(more);
             if found.is_empty() {
                 let why = "the directory has no certificate with a hashed name; run 'openssl rehash' on it";
@@ -127,7 +130,8 @@ impl Context {
         let authority = authorities.iter().map(Certificate::expiry).min();
         let store = Store::new(authorities);
         let (identity, server) = options.identity.load(&store)?;
-        let of_client = options.client_identity.as_ref().map(|it| it.load(&store)).transpose()?;
+        let of_client =
+            options.client_identity.as_ref().map(|identity| identity.load(&store)).transpose()?;
         let (client_identity, client) = of_client.unzip();
 
         let lacks_anchor = store.lacks_anchor();
@@ -176,7 +180,8 @@ impl ClientContext {
     ) -> Result<ClientContext, LoadError> {
         let options = TlsOptions { authorities_file: Some(authorities_file), ..Default::default() };
         let store = Store::new(options.authorities()?);
-        let identity = identity.map(|it| it.load(&store)).transpose()?.map(|(key, _)| key);
+        let identity =
+            identity.map(|identity| identity.load(&store)).transpose()?.map(|(key, _)| key);
         let common = CommonConfig::new(&options, store).map_err(LoadError)?;
         Ok(ClientContext(Arc::new(common.client(identity))))
     }

@@ -88,7 +88,7 @@ pub(crate) fn certificates_in_directory(directory: &Path) -> Result<Vec<Certific
         for file in numbered.take_while(|file| file.exists()) {
             let certificates = certificates_in_file(&file).unwrap_or_default();
             // A link keeps its name when its target is replaced by another CA.
-            if certificates.iter().any(|it| it.subject.file_hash() == hash) {
+            if certificates.iter().any(|certificate| certificate.subject.file_hash() == hash) {
                 found.extend(certificates);
             }
         }
@@ -122,7 +122,9 @@ impl FileStamps {
         directory: Option<&Path>,
     ) -> FileStamps {
         let stamp = |path: &PathBuf| {
-            fs::metadata(path).ok().map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))
+            fs::metadata(path)
+                .ok()
+                .map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
         };
         let in_directory =
             directory.and_then(|directory| hashed_files(directory).ok()).unwrap_or_default();

@@ -53,7 +53,10 @@ pub(crate) fn unmasking(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     // rustls needs `'static` suites, so they are built once.
     static SUITES: LazyLock<Vec<SupportedCipherSuite>> =
         LazyLock::new(|| ALL_CIPHER_SUITES.iter().map(wrap).collect());
-    *SUITES.iter().find(|it| it.suite() == suite.suite()).expect("all suites are the provider's")
+    *SUITES
+        .iter()
+        .find(|known| known.suite() == suite.suite())
+        .expect("all suites are the provider's")
 }
 
 fn swap_type(message: &mut [u8], at: usize) {

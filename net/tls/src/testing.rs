@@ -123,7 +123,7 @@ impl CertificateDirectory {
     /// Returns TLS options that present the test certificate `name` and trust the test CA.
     pub fn options(&self, name: &str) -> TlsOptions {
         let [certificate_file, key_file] =
-            ["crt", "key"].map(|it| self.0.join(format!("{name}.{it}")));
+            ["crt", "key"].map(|extension| self.0.join(format!("{name}.{extension}")));
         TlsOptions {
             identity: Identity { certificate_file, key_file, pass_phrase: None },
             authorities_file: Some(self.0.join("ca.crt")),

@@ -79,8 +79,8 @@ impl Images {
     /// in a folded stack.
     pub fn name_of(&self, function: u64) -> String {
         let image = self.images.iter().find(|image| image.code.contains(&function));
-        let name =
-            image.map(|it| it.symbol_at(function).unwrap_or_else(|| format!("[{}]", it.name)));
+        let name = image
+            .map(|image| image.symbol_at(function).unwrap_or_else(|| format!("[{}]", image.name)));
         name.unwrap_or_default().replace(';', ",")
     }
 }
@@ -103,8 +103,10 @@ impl Image {
                 std::thread::yield_now();
             }
         }
-        let range =
-            |name| elf.section_by_name(name).map(|it| it.address()..it.address() + it.size());
+        let range = |name| {
+            elf.section_by_name(name)
+                .map(|section| section.address()..section.address() + section.size())
+        };
         let data = |name| Some(self.file.slice_ref(elf.section_by_name(name)?.data().ok()?));
         let sections = ExplicitModuleSectionInfo {
             text_svma: range(".text"),

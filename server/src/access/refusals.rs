@@ -24,7 +24,7 @@ impl<R: Role> Server<R> {
             Sender::Here(connection) => (connection.id(), Some(connection)),
             Sender::Client(id) => (id, self.connections().client_in_place(id)),
         };
-        let line = connection.map(|it| it.describe(self.now())).unwrap_or_default();
+        let line = connection.map(|connection| connection.describe(self.now())).unwrap_or_default();
         let (now_ms, entries_max) = (self.now().wall_ms, self.settings().acl_log_max);
         lock(&self.shared().refusals).add(&refusal, (id, &line), now_ms, entries_max);
     }

@@ -134,7 +134,7 @@ fn set_caching(session: &mut Session, args: &Args) -> CommandResult {
 /// Writes the reply to CLIENT TRACKINGINFO.
 fn write_tracking_info(session: &Session, reply: &mut Reply) {
     let options = session.tracking();
-    let is = |mode| options.is_some_and(|it| it.mode == mode);
+    let is = |mode| options.is_some_and(|options| options.mode == mode);
     let flags = [
         (options.is_none(), "off"),
         (options.is_some(), "on"),
@@ -143,14 +143,14 @@ fn write_tracking_info(session: &Session, reply: &mut Reply) {
         (is(TrackingMode::OptIn) && session.has_opted(), "caching-yes"),
         (is(TrackingMode::OptOut), "optout"),
         (is(TrackingMode::OptOut) && session.has_opted(), "caching-no"),
-        (options.is_some_and(|it| it.no_loop), "noloop"),
-        (options.is_some_and(|it| it.is_redirect_broken), "broken_redirect"),
+        (options.is_some_and(|options| options.no_loop), "noloop"),
+        (options.is_some_and(|options| options.is_redirect_broken), "broken_redirect"),
     ];
     let flags = flags.iter().filter(|(is_set, _)| *is_set);
     reply.map(3);
     reply.field("flags").set(flags.clone().count());
     flags.for_each(|(_, name)| reply.text(name));
     reply.field("redirect").int(session.redirect());
-    reply.field("prefixes").array(options.map_or(0, |it| it.prefixes.len()));
-    options.iter().flat_map(|it| &it.prefixes).for_each(|prefix| reply.bulk(prefix));
+    reply.field("prefixes").array(options.map_or(0, |options| options.prefixes.len()));
+    options.iter().flat_map(|options| &options.prefixes).for_each(|prefix| reply.bulk(prefix));
 }

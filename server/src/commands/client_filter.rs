@@ -62,7 +62,7 @@ impl ClientFilter {
         while at < args.len() {
             let (word, value) = (args[at].to_ascii_lowercase(), args.get(at + 1));
             let (name, wanted) =
-                word.strip_prefix(b"not-").map_or((&word[..], true), |it| (it, false));
+                word.strip_prefix(b"not-").map_or((&word[..], true), |name| (name, false));
             let value = value.ok_or(Error::SYNTAX)?;
             at += 2;
             match name {
@@ -99,13 +99,17 @@ impl ClientFilter {
         !kind.is_peer()
             && (R::LISTS_LINKS || kind.link().is_none())
             && !(self.skips_caller && connection.id() == caller)
-            && self.conditions.iter().all(|(it, wanted)| it.holds(connection, now_ms) == *wanted)
+            && self
+                .conditions
+                .iter()
+                .all(|(condition, wanted)| condition.holds(connection, now_ms) == *wanted)
     }
 
     fn add(&mut self, condition: Condition, wanted: bool) {
         let kind = (std::mem::discriminant(&condition), wanted);
-        let is_same =
-            |(it, wanted): &&mut (Condition, bool)| (std::mem::discriminant(it), *wanted) == kind;
+        let is_same = |(earlier, wanted): &&mut (Condition, bool)| {
+            (std::mem::discriminant(earlier), *wanted) == kind
+        };
         match (self.conditions.iter_mut().find(is_same), condition) {
             (Some((Condition::Ids(ids), _)), Condition::Ids(more)) => ids.extend(more),
             (Some((earlier, _)), condition) => *earlier = condition,
@@ -137,13 +141,16 @@ impl Condition {
             b"lib-name" => Condition::LibraryName(value.to_vec()),
             b"lib-ver" => Condition::LibraryVersion(value.to_vec()),
             b"db" => {
-                let number = parse_integer(value).filter(|it| i32::try_from(*it).is_ok());
+                let number = parse_integer(value).filter(|number| i32::try_from(*number).is_ok());
                 let number = number.ok_or_else(|| not_an_integer(&format!("{prefix}DB")))?;
                 let last = settings.databases - 1;
                 let outside =
                     || Error::text(format!("ERR {prefix}DB number should be between 0 and {last}"));
                 Condition::Database(
-                    usize::try_from(number).ok().filter(|it| *it <= last).ok_or_else(outside)?,
+                    usize::try_from(number)
+                        .ok()
+                        .filter(|number| *number <= last)
+                        .ok_or_else(outside)?,
                 )
             }
             b"flags" => Condition::Flags(letters("flags", FLAG_LETTERS)?),

@@ -32,8 +32,9 @@ pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8
     let on_workers = Arc::clone(&wanted);
     let parts = on_all_workers(&client.worker, move |worker| {
         let (now, connections) = (worker.server().now(), worker.server().connections());
-        let shown =
-            connections.iter().filter(|(_, it)| on_workers.matches(it, asking, now.mono_ms()));
+        let shown = connections
+            .iter()
+            .filter(|(_, connection)| on_workers.matches(connection, asking, now.mono_ms()));
         let lines = shown.map(|(_, connection)| {
             let bytes = if connection.id() == asking { argument_bytes } else { 0 };
             (connection.id(), connection.list_line(now, bytes))
@@ -68,7 +69,8 @@ pub async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8
     let killed: usize = on_all_workers(&client.worker, move |worker| {
         let now_ms = worker.server().now().mono_ms();
         let connections = worker.server().connections().iter();
-        let found = connections.filter(|(_, it)| filter.matches(it, killer, now_ms));
+        let found =
+            connections.filter(|(_, connection)| filter.matches(connection, killer, now_ms));
         let found: Vec<ConnectionId> = found.map(|(index, _)| index).collect();
         found.iter().for_each(|index| close::kill(worker, *index, killer));
         found.len()

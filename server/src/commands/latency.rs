@@ -57,7 +57,8 @@ pub async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let gone = on_all_workers(&client.worker, move |worker: &mut R| {
         let events = &mut worker.server_mut().latency_mut().events;
         let is_chosen = |name: &str| names.is_empty() || names.iter().any(|asked| asked == name);
-        let chosen: Vec<&'static str> = events.keys().copied().filter(|it| is_chosen(it)).collect();
+        let chosen: Vec<&'static str> =
+            events.keys().copied().filter(|name| is_chosen(name)).collect();
         events.retain(|name, _| !is_chosen(name));
         chosen
     })

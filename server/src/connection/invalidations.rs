@@ -26,7 +26,7 @@ pub(crate) struct Invalidations {
 impl<R: Peers> Connection<R> {
     #[inline]
     pub fn inbox(&self) -> Option<&Arc<Inbox>> {
-        self.invalidations().map(|it| &it.inbox)
+        self.invalidations().map(|invalidations| &invalidations.inbox)
     }
 
     /// Returns the connection's inbox for client tracking invalidations, creating it if necessary.
@@ -91,7 +91,10 @@ impl<R: Peers> Connection<R> {
         self.session_mut().note_broken_redirect(&notices);
         let waiting_bytes = self.waiting_output_bytes();
         // An unsent flush message with no reply after it already covers these invalidations.
-        if self.invalidations().is_some_and(|it| it.collapsed_at == Some(waiting_bytes)) {
+        if self
+            .invalidations()
+            .is_some_and(|invalidations| invalidations.collapsed_at == Some(waiting_bytes))
+        {
             return;
         }
         let is_too_slow =

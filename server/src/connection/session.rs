@@ -199,7 +199,7 @@ impl Session {
     /// Returns the queued commands if `spec` is EXEC, and otherwise none.
     pub fn queued_for(&self, spec: &Spec) -> impl Iterator<Item = Command<'_>> + Clone + use<'_> {
         let transaction = self.transaction.as_ref().filter(|_| spec.is_exec());
-        transaction.map_or(&[][..], |it| &it.queued).iter().map(OwnedCommand::get)
+        transaction.map_or(&[][..], |transaction| &transaction.queued).iter().map(OwnedCommand::get)
     }
 
     /// Returns `command` and, if that is EXEC, the queued commands.
@@ -213,7 +213,7 @@ impl Session {
     /// Returns whether `test` holds for `command` or, if that is EXEC, for any queued command.
     pub fn runs_any(&self, command: &Command, test: impl Fn(&Command) -> bool) -> bool {
         match command.spec.is_exec() {
-            true => self.queued_for(command.spec).any(|it| test(&it)),
+            true => self.queued_for(command.spec).any(|queued| test(&queued)),
             false => test(command),
         }
     }

@@ -199,7 +199,7 @@ impl<R: Peers> Connections<R> {
         let Some(index) = self.index_of(token) else { return };
         let Some(connection) = self.get_mut(index) else {
             let [resp2, resp3] =
-                [Protocol::Resp2, Protocol::Resp3].map(|it| push.encoded(it).to_vec());
+                [Protocol::Resp2, Protocol::Resp3].map(|protocol| push.encoded(protocol).to_vec());
             return self.late.push(DeferredPush { connection: index, resp2, resp3 });
         };
         if connection.is_closing() {
@@ -287,7 +287,8 @@ impl<R: Peers> Connections<R> {
 
     /// Resumes connection `index` if it is still waiting for the reason `wait`.
     pub fn end_wait(&mut self, index: ConnectionId, wait: Wait) {
-        if let Some(connection) = self.get_mut(index).filter(|it| it.wait() == wait) {
+        if let Some(connection) = self.get_mut(index).filter(|connection| connection.wait() == wait)
+        {
             connection.set_wait(Wait::None);
             self.resume(index);
         }

@@ -79,7 +79,9 @@ impl<R: Role> Server<R> {
     /// Admits a new connection on this worker, where it stays whatever the load.
     pub fn keep_connection(&mut self, stream: Stream) {
         self.shared().workers[self.id()].connections.fetch_add(1, Relaxed);
-        if let Some(connection) = self.admit_connection(stream).and_then(|it| self.connection(it)) {
+        if let Some(connection) =
+            self.admit_connection(stream).and_then(|index| self.connection(index))
+        {
             connection.forbid_moves();
         }
     }

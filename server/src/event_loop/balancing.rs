@@ -66,10 +66,13 @@ fn move_clients<R: Role>(server: &mut Server<R>, order: &Order, active_since_ms:
     let shares = &order.shares;
     server.cancel_moves();
     let connections = server.connections().iter();
-    let active = connections.filter(|(_, it)| it.active_ms() >= active_since_ms && it.is_movable());
+    let active = connections.filter(|(_, connection)| {
+        connection.active_ms() >= active_since_ms && connection.is_movable()
+    });
     let meant = active
         .filter(|(index, _)| !order.only_colliding || server.collisions().has_collided(*index));
-    let mut clients: Vec<(ConnectionId, u64)> = meant.map(|(index, it)| (index, it.id())).collect();
+    let mut clients: Vec<(ConnectionId, u64)> =
+        meant.map(|(index, connection)| (index, connection.id())).collect();
     // The cost of a client is unknown. If two demanding ones move together, a different choice
     // separates them the next time.
     let salt = server.now().mono_us;

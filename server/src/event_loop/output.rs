@@ -147,7 +147,9 @@ impl<R: Role> Server<R> {
     /// them if the limit's time has run out. Called periodically.
     pub(crate) fn watch_soft_limits(&mut self) {
         let mut over = std::mem::take(self.over_soft_limit_mut());
-        over.retain(|index| self.connection(*index).is_some_and(|it| it.is_over_soft_limit()));
+        over.retain(|index| {
+            self.connection(*index).is_some_and(|connection| connection.is_over_soft_limit())
+        });
         over.iter().for_each(|index| self.list_dirty(*index));
         *self.over_soft_limit_mut() = over;
     }
@@ -173,9 +175,9 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
     // ones behind, those would cause more evictions.
     let is_dropped = server.settings().maxmemory_bytes > 0
         && buffer.capacity() > BufferPool::BYTES
-        && index
-            .and_then(|index| server.connection(index))
-            .is_some_and(|connection| connection.invalidations().is_some_and(|it| it.is_sending()));
+        && index.and_then(|index| server.connection(index)).is_some_and(|connection| {
+            connection.invalidations().is_some_and(|invalidations| invalidations.is_sending())
+        });
     if is_dropped {
         drop(buffer);
     } else {

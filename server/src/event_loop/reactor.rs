@@ -230,7 +230,7 @@ fn run_resumed<R: Role>(role: &mut R) {
 fn peer_ended<R: Role>(role: &mut R, index: ConnectionId, reason: EndReason) {
     let server = role.server_mut();
     if let EndReason::Tls(fault) = &reason
-        && let Some(peer) = server.connection(index).map(|it| it.peer().to_owned())
+        && let Some(peer) = server.connection(index).map(|connection| connection.peer().to_owned())
     {
         server.log_tls_failure(&peer, fault);
     }

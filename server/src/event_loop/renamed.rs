@@ -16,8 +16,10 @@ use crate::role::service::{Flow, PreparedCommand};
 
 /// Marks the commands in a batch as unknown if their original names have been renamed or disabled.
 pub(crate) fn hide<R: Role>(renames: &Renames, prepared: &mut [R::Prepared]) {
-    let hidden = prepared.iter_mut().filter(|it| it.spec().is_some_and(|spec| renames.hides(spec)));
-    hidden.for_each(|it| *it = R::Prepared::default());
+    let hidden = prepared
+        .iter_mut()
+        .filter(|command| command.spec().is_some_and(|spec| renames.hides(spec)));
+    hidden.for_each(|command| *command = R::Prepared::default());
 }
 
 /// Handles a command that the role did not find: runs it if it is a renamed command, and rejects it

@@ -50,8 +50,10 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     }
     let others = || server.shared().workers.iter().enumerate().filter(|(worker, _)| *worker != own);
     // The worker's number breaks ties.
-    let rival = others().map(|(worker, it)| (it.largest_client_bytes.load(Acquire), worker)).max();
-    let elsewhere: u64 = others().map(|(_, it)| it.clients_bytes.load(Relaxed)).sum();
+    let rival = others()
+        .map(|(worker, counters)| (counters.largest_client_bytes.load(Acquire), worker))
+        .max();
+    let elsewhere: u64 = others().map(|(_, counters)| counters.clients_bytes.load(Relaxed)).sum();
     let mut own_bytes: usize = clients.iter().map(|(bytes, _)| bytes).sum();
     let is_over = |own_bytes: usize| elsewhere + own_bytes as u64 > limit;
     if !is_over(own_bytes) {
@@ -81,9 +83,12 @@ fn measure_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, Connectio
         let is_closing = |connection: &Connection<R>| {
             connection.output_memory_bytes() > server.settings().reply_bytes_max(connection)
         };
-        let counted =
-            server.connections().iter().filter(|(_, it)| may_be_evicted(it) && !is_closing(it));
-        clients.extend(counted.map(|(_, it)| (it.memory_bytes(), it.index())));
+        let counted = server
+            .connections()
+            .iter()
+            .filter(|(_, connection)| may_be_evicted(connection) && !is_closing(connection));
+        clients
+            .extend(counted.map(|(_, connection)| (connection.memory_bytes(), connection.index())));
     }
     for &(bytes, index) in &clients {
         if let Some(connection) = server.connection(index) {
@@ -140,7 +145,8 @@ pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>)
     workers[server.id()]
         .largest_client_bytes
         .fetch_max(connection.measured_bytes() as u64, Release);
-    grown > 0 && workers.iter().map(|it| it.clients_bytes.load(Relaxed)).sum::<u64>() > limit
+    grown > 0
+        && workers.iter().map(|worker| worker.clients_bytes.load(Relaxed)).sum::<u64>() > limit
 }
 
 impl<R: Role> Server<R> {

@@ -25,7 +25,9 @@ pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Resu
         None => None,
     };
     if args.is(2, "on") {
-        client.with_connection(|role, it| begin(role, it, &request, redirect)).transpose()?;
+        client
+            .with_connection(|role, connection| begin(role, connection, &request, redirect))
+            .transpose()?;
     } else if args.is(2, "off") {
         client.with_connection(end_tracking);
     } else {
@@ -37,7 +39,12 @@ pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Resu
 async fn inbox_of<R: Role>(worker: &Handle<R>, client: u64) -> Result<Arc<Inbox>, Error> {
     let open = move |role: &mut R| {
         let (here, connections) = (role.server().id(), role.server_mut().connections_mut());
-        Some(connections.client(client).filter(|it| it.kind().is_client())?.open_inbox(here))
+        Some(
+            connections
+                .client(client)
+                .filter(|connection| connection.kind().is_client())?
+                .open_inbox(here),
+        )
     };
     let found = on_all_workers(worker, open).await.into_iter().flatten().next();
     found.ok_or(Error::new("ERR The client ID you want redirect to does not exist"))
@@ -58,7 +65,8 @@ fn begin<R: Role>(
     let tracker =
         Tracker { user, inbox, redirect, no_loop, is_broadcast: mode == TrackingMode::Broadcast };
     let id = tracking.register(session.caller.tracker, tracker);
-    let mut prefixes = session.replace_tracking(None).map(|it| it.prefixes).unwrap_or_default();
+    let mut prefixes =
+        session.replace_tracking(None).map(|former| former.prefixes).unwrap_or_default();
     prefixes.extend(request.prefixes().iter().map(|prefix| tracking.add_prefix(id, prefix)));
     let redirect = request.redirect;
     let options =

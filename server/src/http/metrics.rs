@@ -103,7 +103,8 @@ fn add_slow(out: &mut Exposition, figures: &MonitoringData) {
         add("redis_slowlog_length", "Number of entries in the slow log.", &[], length as f64);
     }
     if let Some(slow) = &figures.slow {
-        let (id, seconds) = slow.first().map_or((0, 0.0), |it| (it.id, it.value as f64 / 1e6));
+        let (id, seconds) =
+            slow.first().map_or((0, 0.0), |entry| (entry.id, entry.value as f64 / 1e6));
         add("redis_slowlog_last_id", "ID of the newest slow log entry.", &[], id as f64);
         let help = "Duration of the newest slow command.";
         add("redis_last_slow_execution_duration_seconds", help, &[], seconds);

@@ -108,7 +108,8 @@ fn with_command<R: Role>(
     let words = OwnedArgs::new(command.split(' ').map(str::as_bytes));
     let args = words.args();
     resolve_for(R::AUDIENCE, &args).or_else(|_| resolve(&args)).is_ok_and(|spec| {
-        let is_hidden = server.settings().renames.as_ref().is_some_and(|it| it.hides(spec));
+        let is_hidden =
+            server.settings().renames.as_ref().is_some_and(|renames| renames.hides(spec));
         !is_hidden && check(server, &Command { spec, args })
     })
 }

@@ -31,29 +31,29 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
     });
     out.array("commands", commands).await;
     if let Some(slow) = &figures.slow {
-        let entries = slow.iter().map(|it| {
-            let args: Vec<_> = it.args.iter().map(|arg| readable(arg)).collect();
-            let name: String = it.name.chars().take(NAME_LETTERS_MAX).collect();
-            json!({ "at_us": it.at_us, "took_us": it.value, "args": args, "peer": it.peer, "name": name })
+        let entries = slow.iter().map(|entry| {
+            let args: Vec<_> = entry.args.iter().map(|arg| readable(arg)).collect();
+            let name: String = entry.name.chars().take(NAME_LETTERS_MAX).collect();
+            json!({ "at_us": entry.at_us, "took_us": entry.value, "args": args, "peer": entry.peer, "name": name })
         });
         out.array("slow", entries).await;
     }
     if let Some(rankings) = &figures.description.hot_keys {
-        let rankings = rankings.iter().map(|it| {
-            let keys = it.keys.iter().map(|(name, amount)| json!([readable(name), amount]));
+        let rankings = rankings.iter().map(|ranking| {
+            let keys = ranking.keys.iter().map(|(name, amount)| json!([readable(name), amount]));
             let keys: Vec<Value> = keys.collect();
-            json!({ "metric": it.metric, "active": it.is_active, "total": it.total, "keys": keys })
+            json!({ "metric": ranking.metric, "active": ranking.is_active, "total": ranking.total, "keys": keys })
         });
         out.array("hot_keys", rankings).await;
     }
     if let Some(indexes) = &figures.description.indexes {
-        let indexes = indexes.iter().map(|it| {
+        let indexes = indexes.iter().map(|index| {
             json!({
-                "name": it.name.chars().take(NAME_LETTERS_MAX).collect::<String>(),
-                "documents": it.documents,
-                "memory_bytes": it.memory_bytes,
-                "scanned": it.scanned,
-                "failures": it.failures,
+                "name": index.name.chars().take(NAME_LETTERS_MAX).collect::<String>(),
+                "documents": index.documents,
+                "memory_bytes": index.memory_bytes,
+                "scanned": index.scanned,
+                "failures": index.failures,
             })
         });
         out.array("indexes", indexes).await;

@@ -73,15 +73,17 @@ impl<R: Role> LongReply<R> {
         let is_short = {
             let mut role = self.worker.borrow_mut();
             let connection = role.server_mut().connection_of(self.index, self.generation);
-            connection.is_none_or(|it| !it.is_mid_reply()) && !is_long(&*role, &rest)
+            connection.is_none_or(|connection| !connection.is_mid_reply())
+                && !is_long(&*role, &rest)
         };
         if is_short {
             return rest;
         }
         self.send(&rest).await;
         drop(rest);
-        let is_sent =
-            |it: &Connection<R>| !it.is_mid_reply() || it.output().is_empty() && !it.is_sending();
+        let is_sent = |connection: &Connection<R>| {
+            !connection.is_mid_reply() || connection.output().is_empty() && !connection.is_sending()
+        };
         until(&self.worker, self.closed_or(is_sent)).await;
         let mut role = self.worker.borrow_mut();
         if let Some(connection) = role.server_mut().connection_of(self.index, self.generation) {
@@ -164,7 +166,11 @@ impl<R: Role> LongReply<R> {
         T: Fn(&Connection<R>) -> bool,
     {
         let (index, generation) = (self.index, self.generation);
-        move |role| role.server_mut().connection_of(index, generation).is_none_or(|it| test(it))
+        move |role| {
+            role.server_mut()
+                .connection_of(index, generation)
+                .is_none_or(|connection| test(connection))
+        }
     }
 }
 

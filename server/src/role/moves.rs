@@ -95,7 +95,10 @@ impl<R: Service> Server<R> {
 
     fn cancel_move(&mut self, pending: &PendingMove) {
         let connection = self.connection_of(pending.index, pending.generation);
-        if let Some(slot) = connection.filter(|it| !it.is_receiving_paused()).map(|it| it.slot()) {
+        if let Some(slot) = connection
+            .filter(|connection| !connection.is_receiving_paused())
+            .map(|connection| connection.slot())
+        {
             self.sockets_mut().resume(slot);
         }
     }

@@ -162,7 +162,7 @@ impl<R: Service> Server<R> {
         if self.settings.import_mode && !settings.import_mode {
             self.connections
                 .iter_mut()
-                .for_each(|it| it.session_mut().caller.is_import_source = false);
+                .for_each(|connection| connection.session_mut().caller.is_import_source = false);
         }
         self.connections.set_charging(settings.maxmemory_bytes > 0);
         self.slow_ns_min = settings.slow_ns_min();

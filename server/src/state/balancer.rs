@@ -80,14 +80,14 @@ impl Load {
     ) -> Load {
         // CONFIG RESETSTAT lowers the counters.
         let growth = |of: fn(&ServerStats) -> u64| of(after).saturating_sub(of(before)) as f64;
-        let (sleeps, spins) = (growth(|it| it.sleeps), growth(|it| it.spins_fruitful));
-        let busy_us = growth(|it| it.busy_us);
+        let (sleeps, spins) = (growth(|stats| stats.sleeps), growth(|stats| stats.spins_fruitful));
+        let busy_us = growth(|stats| stats.busy_us);
         Load {
             at_us,
             busy: busy_us / period_us as f64,
             run_us: busy_us / (sleeps + spins + 1.0),
             spins: spins > sleeps,
-            rate: growth(|it| it.commands) * 1e6 / period_us as f64,
+            rate: growth(|stats| stats.commands) * 1e6 / period_us as f64,
             contested,
         }
     }
@@ -148,7 +148,9 @@ impl Balancer {
         self.review_gatherings(&workers, now_us);
         let mut orders = self.gather(workers.clone(), now_us);
         if orders.is_empty() {
-            workers.retain(|(worker, _)| self.gatherings.iter().all(|it| it.to != *worker));
+            workers.retain(|(worker, _)| {
+                self.gatherings.iter().all(|gathering| gathering.to != *worker)
+            });
             orders = match workers.iter().any(|(_, load)| load.is_saturated()) {
                 true => self.spread(workers, now_us),
                 false => self.merge(workers, now_us),
@@ -171,12 +173,17 @@ impl Balancer {
             };
             to.is_saturated() && left_behind + to.rate < GATHERED_RATE_MIN * gathering.rate
         };
-        if self.gatherings.extract_if(.., |it| has_failed(it)).count() > 0 {
+        if self.gatherings.extract_if(.., |gathering| has_failed(gathering)).count() > 0 {
             self.gathering_backoff_us =
                 (2 * self.gathering_backoff_us).clamp(BACKOFF_US_MIN, BACKOFF_US_MAX);
             self.next_gathering_us = now_us + self.gathering_backoff_us;
         }
-        if self.gatherings.extract_if(.., |it| now_us >= it.at_us + GATHERED_US).count() > 0 {
+        if self
+            .gatherings
+            .extract_if(.., |gathering| now_us >= gathering.at_us + GATHERED_US)
+            .count()
+            > 0
+        {
             self.gathering_backoff_us = 0;
         }
     }
@@ -230,13 +237,15 @@ impl Balancer {
         self.next_merge_us = now_us + self.backoff_us.max(BACKOFF_US_MIN);
         let order = |(turn, (from, load)): (usize, &(usize, Load))| {
             let group = others.iter().skip(turn).step_by(saturated.len());
-            let takers: Vec<_> = group.filter(|(_, it)| it.busy + SPARE_MIN <= load.busy).collect();
-            let sum = load.busy + takers.iter().map(|(_, it)| it.busy).sum::<f64>();
+            let takers: Vec<_> =
+                group.filter(|(_, other)| other.busy + SPARE_MIN <= load.busy).collect();
+            let sum = load.busy + takers.iter().map(|(_, other)| other.busy).sum::<f64>();
             let mean = sum / (takers.len() + 1) as f64;
-            let below: Vec<_> = takers.into_iter().filter(|(_, it)| it.busy < mean).collect();
-            let room: f64 = below.iter().map(|(_, it)| mean - it.busy).sum();
+            let below: Vec<_> = takers.into_iter().filter(|(_, other)| other.busy < mean).collect();
+            let room: f64 = below.iter().map(|(_, other)| mean - other.busy).sum();
             let surplus = (load.busy - mean) / load.busy;
-            let shares = below.iter().map(|(to, it)| (*to, surplus * (mean - it.busy) / room));
+            let shares =
+                below.iter().map(|(to, other)| (*to, surplus * (mean - other.busy) / room));
             (!below.is_empty()).then(|| Order {
                 from: *from,
                 shares: shares.collect(),
@@ -279,7 +288,7 @@ mod tests {
     }
 
     fn plan(balancer: &mut Balancer, now_ms: u64, loads: &[(f64, f64)]) -> Vec<Order> {
-        let loads: Vec<Load> = loads.iter().map(|it| load(*it, now_ms * 1000)).collect();
+        let loads: Vec<Load> = loads.iter().map(|own| load(*own, now_ms * 1000)).collect();
         balancer.plan(&loads, now_ms * 1000)
     }
 
@@ -412,7 +421,7 @@ mod tests {
                 let mut involved = std::collections::BTreeSet::new();
                 for Order { from, shares, .. } in plan(&mut balancer, round * 700, loads) {
                     prop_assert!(involved.insert(from));
-                    prop_assert!(shares.iter().all(|(to, it)| involved.insert(*to) && *it > 0.0));
+                    prop_assert!(shares.iter().all(|(to, share)| involved.insert(*to) && *share > 0.0));
                     prop_assert!(shares.iter().map(|(_, share)| share).sum::<f64>() <= 1.0);
                 }
             }

@@ -57,7 +57,7 @@ impl Certificates {
             [("server", all.server), ("client", all.client), ("ca", all.authority)]
         {
             let (serial, left_s) =
-                expiry.as_ref().map_or(("none", 0), |it| (&it.serial, left_s(it)));
+                expiry.as_ref().map_or(("none", 0), |expiry| (&expiry.serial, left_s(expiry)));
             write_field(text, &format!("tls_{name}_cert_serial"), &serial);
             write_field(text, &format!("tls_{name}_cert_expires_in_seconds"), &left_s);
         }
@@ -72,7 +72,7 @@ fn left_s(expiry: &Expiry) -> u64 {
 /// that refused to start could not be fixed with CONFIG SET.
 fn warn_of_unusable(context: &Context) {
     let own = [&context.expiries.server, &context.expiries.client];
-    for expired in own.into_iter().flatten().filter(|it| left_s(it) == 0) {
+    for expired in own.into_iter().flatten().filter(|expiry| left_s(expiry) == 0) {
         crate::warning!("Our TLS certificate {} has expired: peers will refuse it", expired.serial);
     }
     if context.lacks_anchor {

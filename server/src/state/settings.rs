@@ -27,7 +27,10 @@ pub struct OutputLimit {
 impl OutputLimit {
     /// Returns the lower of the two limits, if there is any.
     pub fn lowest_bytes(self) -> Option<u64> {
-        [self.hard_bytes as u64, self.soft_bytes as u64].into_iter().filter(|it| *it > 0).min()
+        [self.hard_bytes as u64, self.soft_bytes as u64]
+            .into_iter()
+            .filter(|bytes| *bytes > 0)
+            .min()
     }
 }
 

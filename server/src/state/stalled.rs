@@ -84,9 +84,9 @@ impl StalledClients {
         settings: &Settings,
     ) -> Option<ConnectionId> {
         self.favored = self.favored.filter(|(index, id)| {
-            let client = connections.get_mut(*index).filter(|it| it.id() == *id);
+            let client = connections.get_mut(*index).filter(|client| client.id() == *id);
             settings.maxmemory_bytes == 0
-                && client.is_some_and(|it| it.waiting_output_bytes() > OUTPUT_PAUSE_BYTES)
+                && client.is_some_and(|client| client.waiting_output_bytes() > OUTPUT_PAUSE_BYTES)
         });
         self.last_paused
     }
@@ -115,7 +115,8 @@ impl StalledClients {
             return false;
         }
         let (client_id, progress) = (connection.id(), sockets.send_progress(connection.slot()));
-        self.watched.take_if(|it| (it.client_id, it.progress) != (client_id, progress));
+        self.watched
+            .take_if(|watched| (watched.client_id, watched.progress) != (client_id, progress));
         let first = WatchedSend { client_id, progress, since_ms: now_ms };
         if now_ms - self.watched.get_or_insert(first).since_ms < STALL_MS {
             return false;

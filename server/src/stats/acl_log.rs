@@ -113,8 +113,9 @@ impl Log {
 
     /// Fills in the description of `client` in the entries that lack it.
     pub(crate) fn describe_client(&mut self, client: u64, line: &str) {
-        let unnamed = self.entries.iter_mut().filter(|it| it.client == (client, String::new()));
-        unnamed.for_each(|it| it.client.1 = line.chars().take(NAME_BYTES_MAX).collect());
+        let unnamed =
+            self.entries.iter_mut().filter(|entry| entry.client == (client, String::new()));
+        unnamed.for_each(|entry| entry.client.1 = line.chars().take(NAME_BYTES_MAX).collect());
     }
 
     /// Records a denial of the client with this ID and CLIENT LIST line, which may be empty.

@@ -112,7 +112,9 @@ pub fn reopen_listeners(
         sockets.listeners().filter(|(number, file)| *number <= TLS && !listen::is_unix(*file));
     let old: Vec<_> = old.map(|(_, file)| file).collect();
     let (mut kept, mut new) = (HashMap::new(), Listeners::default());
-    for (number, wanted) in [(PLAIN, plain), (TLS, tls)].into_iter().filter(|it| it.1.port != 0) {
+    for (number, wanted) in
+        [(PLAIN, plain), (TLS, tls)].into_iter().filter(|listener| listener.1.port != 0)
+    {
         let kept_before = kept.len();
         let missing = wanted.hosts.iter().filter(|host| {
             let name = listen::listening_address(&host.name, wanted.port);

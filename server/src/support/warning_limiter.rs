@@ -18,7 +18,8 @@ impl WarningLimiter {
         if now_ms >= self.until_ms {
             *self = WarningLimiter { told: Vec::new(), until_ms: now_ms + PERIOD_MS };
         }
-        let is_news = self.told.len() < WARNINGS_MAX && !self.told.iter().any(|it| it == reason);
+        let is_news =
+            self.told.len() < WARNINGS_MAX && !self.told.iter().any(|told| told == reason);
         self.told.extend(is_news.then(|| reason.to_owned()));
         is_news
     }
@@ -32,8 +33,8 @@ mod tests {
     fn each_reason_warns_once_per_period_up_to_a_limit() {
         let mut limiter = WarningLimiter::default();
         let news = [("a", 0), ("a", 1), ("b", 2), ("a", PERIOD_MS)];
-        assert_eq!(news.map(|(it, ms)| limiter.is_news(it, ms)), [true, false, true, true]);
-        let more = (0..100).filter(|it| limiter.is_news(&it.to_string(), PERIOD_MS));
+        assert_eq!(news.map(|(reason, ms)| limiter.is_news(reason, ms)), [true, false, true, true]);
+        let more = (0..100).filter(|number| limiter.is_news(&number.to_string(), PERIOD_MS));
         assert_eq!(more.count(), WARNINGS_MAX - 1);
     }
 }

@@ -110,7 +110,8 @@ mod tests {
             ("Sec-Fetch-Site: cross-site", true, false),
         ] {
             let headers = ["Host: localhost:1", "X-Ringfort: 1", header];
-            let found = ["/", "/state", "/metrics", "/profile"].map(|it| is_answered(it, &headers));
+            let found =
+                ["/", "/state", "/metrics", "/profile"].map(|path| is_answered(path, &headers));
             assert_eq!(found, [page, figures, figures, figures], "{header}");
         }
     }

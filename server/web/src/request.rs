@@ -113,9 +113,12 @@ fn malformed(text: impl Into<String>) -> Refusal {
 impl Request {
     fn of(parsed: &httparse::Request) -> Result<Request, Refusal> {
         let header = |name: &str| {
-            let mut all = parsed.headers.iter().filter(|it| it.name.eq_ignore_ascii_case(name));
+            let mut all =
+                parsed.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
             match (all.next(), all.next()) {
-                (one, None) => Ok(one.map(|it| String::from_utf8_lossy(it.value).into_owned())),
+                (one, None) => {
+                    Ok(one.map(|header| String::from_utf8_lossy(header.value).into_owned()))
+                }
                 _ => Err(malformed(format!("Duplicate {name} header."))),
             }
         };

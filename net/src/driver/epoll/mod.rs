@@ -112,7 +112,8 @@ impl Epoll {
         if self.accept_retry_us.take_if(|retry_us| *retry_us <= monotonic_us()).is_some() {
             (0..self.listeners.len() as u32).for_each(|listener| self.watch_listener(listener));
         }
-        let until_us = until_us.map(|it| it.min(self.accept_retry_us.unwrap_or(u64::MAX)));
+        let until_us =
+            until_us.map(|until_us| until_us.min(self.accept_retry_us.unwrap_or(u64::MAX)));
         self.stats.polls += 1;
         // Whatever is still unread is reported again.
         self.readable.clear();
@@ -171,7 +172,7 @@ impl Epoll {
     /// Accepts one connection. Also returns whether more may be waiting.
     fn accept(&mut self, listener: u32) -> Option<(Completion, bool)> {
         let socket = &self.listeners[listener as usize].as_ref()?.socket;
-        match accept_with(socket, SocketFlags::CLOEXEC).map_err(|it| it.raw_os_error()) {
+        match accept_with(socket, SocketFlags::CLOEXEC).map_err(|error| error.raw_os_error()) {
             Ok(socket) => Some((Completion::Accepted { listener, result: Ok(socket) }, true)),
             Err(errno) if is_transient_accept_error(errno) => None,
             Err(errno) => {
@@ -243,7 +244,8 @@ impl Driver for Epoll {
     }
 
     fn detach(&mut self, index: u32) -> Option<OwnedFd> {
-        let connection = self.connections[index as usize].take_if(|it| it.is_unwatched())?;
+        let connection =
+            self.connections[index as usize].take_if(|connection| connection.is_unwatched())?;
         self.completions.push_back(Completion::Closed { index });
         Some(connection.into_socket())
     }

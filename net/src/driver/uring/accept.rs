@@ -39,7 +39,7 @@ impl Uring {
     /// if that was requested.
     pub(super) fn arm_accept(&mut self, listener: u32) {
         let slot = &mut self.listeners[listener as usize];
-        slot.take_if(|it| it.closing);
+        slot.take_if(|listener| listener.closing);
         let Some(Listener { socket, files_max, .. }) = slot else { return };
         *files_max = getrlimit(Resource::Nofile).current;
         let entry = opcode::AcceptMulti::new(Fd(socket.as_raw_fd()))
@@ -67,8 +67,9 @@ impl Uring {
         more: bool,
     ) -> Option<Completion> {
         let open = self.listeners[listener as usize].as_ref();
-        let closing = open.is_none_or(|it| it.closing);
-        let has_old_limit = |it: &Listener| it.files_max != getrlimit(Resource::Nofile).current;
+        let closing = open.is_none_or(|listener| listener.closing);
+        let has_old_limit =
+            |listener: &Listener| listener.files_max != getrlimit(Resource::Nofile).current;
         let result = match -result {
             // SAFETY: a successful accept created this descriptor, and it has no other owner.
             ..=0 => Some(Ok(unsafe { OwnedFd::from_raw_fd(result) })),

@@ -148,7 +148,9 @@ mod tests {
     fn zero_copy_depends_on_the_average_piece_length() {
         let zero_copy = |lengths: &[usize], min| {
             let mut send = PieceSend::new();
-            send.replace(Payload::Pieces(lengths.iter().map(|&it| vec![0; it].into()).collect()));
+            send.replace(Payload::Pieces(
+                lengths.iter().map(|&length| vec![0; length].into()).collect(),
+            ));
             send.prepare(min).1
         };
         assert!(zero_copy(&[10, 30], 20));

@@ -15,7 +15,7 @@ const SHA_512: &str = "2.16.840.1.101.3.4.2.3";
 pub(super) fn read(input: &mut Reader) -> Result<Vec<u8>> {
     let encoded = input.capture_one()?;
     asn1::parse(&encoded, |input| input.take_sequence(skip_fields)).ok_or_else(malformed)?;
-    let content = asn1::parse(&encoded, |input| input.take_sequence(|it| it.capture_all()));
+    let content = asn1::parse(&encoded, |input| input.take_sequence(|fields| fields.capture_all()));
     Ok(content.ok_or_else(malformed)?.to_vec())
 }
 
@@ -44,8 +44,8 @@ fn read_pss_parameters(fields: &mut Reader) -> Result<AlgorithmIdentifier> {
             read_hash(fields)
         })
     })?;
-    let salt_bytes = fields.take_constructed_if(Tag::CTX_2, |it| it.take_u8())?;
-    let _trailer = fields.take_opt_constructed_if(Tag::CTX_3, |it| it.skip_u8_if(1))?;
+    let salt_bytes = fields.take_constructed_if(Tag::CTX_2, |field| field.take_u8())?;
+    let _trailer = fields.take_opt_constructed_if(Tag::CTX_3, |field| field.skip_u8_if(1))?;
     asn1::require(mask_hash == hash)?;
     match (hash.as_str(), salt_bytes) {
         (SHA_256, 32) => Ok(alg_id::RSA_PSS_SHA256),

@@ -200,7 +200,10 @@ impl Subtree {
         let base = fields.take_value(GeneralName::read)?;
         let minimum = asn1::optional(fields, Tag::CTX_0, Tag::INTEGER)?;
         let maximum = asn1::optional(fields, Tag::CTX_1, Tag::INTEGER)?;
-        Ok(Subtree { base, has_bounds: minimum.is_some_and(|it| it != [0]) || maximum.is_some() })
+        Ok(Subtree {
+            base,
+            has_bounds: minimum.is_some_and(|minimum| minimum != [0]) || maximum.is_some(),
+        })
     }
 }
 
@@ -221,7 +224,7 @@ fn skip_distribution_point(fields: &mut Reader) -> Result<()> {
     })?;
     let _reasons = asn1::optional(fields, Tag::CTX_1, Tag::BIT_STRING)?;
     let issuers = fields.take_opt_constructed_if(Tag::CTX_2, GeneralName::read_all)?;
-    asn1::require(name.is_some() || issuers.is_some_and(|it| !it.is_empty()))
+    asn1::require(name.is_some() || issuers.is_some_and(|issuers| !issuers.is_empty()))
 }
 
 fn skip_address_family(fields: &mut Reader) -> Result<()> {
@@ -231,7 +234,7 @@ fn skip_address_family(fields: &mut Reader) -> Result<()> {
 
 fn skip_as_numbers(fields: &mut Reader) -> Result<()> {
     for tag in [Tag::CTX_0, Tag::CTX_1] {
-        fields.take_opt_constructed_if(tag, |it| skip_resources(it, Tag::INTEGER))?;
+        fields.take_opt_constructed_if(tag, |content| skip_resources(content, Tag::INTEGER))?;
     }
     Ok(())
 }

@@ -42,7 +42,9 @@ impl GeneralName {
         match tag.number() {
             0 => {
                 let oid = asn1::oid(fields)?;
-                fields.take_constructed_if(Tag::CTX_0, |it| it.take_value(asn1::skip_any))?;
+                fields.take_constructed_if(Tag::CTX_0, |content| {
+                    content.take_value(asn1::skip_any)
+                })?;
                 Ok(GeneralName::Other(oid))
             }
             3 => fields.skip_all().map(|()| GeneralName::Opaque(tag)),

@@ -28,8 +28,8 @@ impl PublicKey {
     pub fn read(input: &mut Reader) -> Result<PublicKey> {
         let info = input.capture_one()?.to_vec();
         let parts = asn1::parse(&info, |input| {
-            input.take_sequence(|it| {
-                Ok((algorithm::read(it)?, asn1::required(it, Tag::BIT_STRING)?))
+            input.take_sequence(|fields| {
+                Ok((algorithm::read(fields)?, asn1::required(fields, Tag::BIT_STRING)?))
             })
         });
         let (algorithm, bits) = parts.ok_or_else(malformed)?;
@@ -44,7 +44,7 @@ impl PublicKey {
     /// Whether the key's algorithm and size are supported. An unsupported key would fail signature
     /// verification anyway, but this check lets the log give the real reason.
     pub fn is_supported(&self, algorithms: Algorithms) -> bool {
-        algorithms.iter().any(|it| *it.public_key_alg_id() == *self.algorithm)
+        algorithms.iter().any(|algorithm| *algorithm.public_key_alg_id() == *self.algorithm)
             && (self.key_type() != Some(KeyType::Rsa)
                 || self.modulus_bits().is_some_and(|bits| (2048..=8192).contains(&bits)))
     }

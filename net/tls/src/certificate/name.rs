@@ -61,14 +61,18 @@ impl Name {
     /// Iterates over the common name (CN) attributes of an X.509 distinguished name. Yields `None`
     /// for a value that is not text.
     pub fn common_names(&self) -> impl Iterator<Item = Option<&str>> {
-        self.attributes.iter().filter(|it| it.oid == COMMON_NAME).map(|it| it.text.as_deref())
+        self.attributes
+            .iter()
+            .filter(|attribute| attribute.oid == COMMON_NAME)
+            .map(|attribute| attribute.text.as_deref())
     }
 
     /// Iterates over the email address attributes of an X.509 distinguished name. Yields `None` for
     /// a value that is not an IA5String.
     pub fn email_addresses(&self) -> impl Iterator<Item = Option<&str>> {
-        let addresses = self.attributes.iter().filter(|it| it.oid == EMAIL_ADDRESS);
-        addresses.map(|it| it.text.as_deref().filter(|_| it.tag == Tag::IA5_STRING))
+        let addresses = self.attributes.iter().filter(|attribute| attribute.oid == EMAIL_ADDRESS);
+        addresses
+            .map(|attribute| attribute.text.as_deref().filter(|_| attribute.tag == Tag::IA5_STRING))
     }
 
     /// Returns the name's hash as `openssl x509 -hash` prints it.
@@ -89,7 +93,10 @@ impl fmt::Display for Name {
     fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
         let text = match self.common_names().flatten().next() {
             Some(name) => name.to_owned(),
-            None => Vec::from_iter(self.attributes.iter().flat_map(|it| it.text.clone())).join("/"),
+            None => {
+                Vec::from_iter(self.attributes.iter().flat_map(|attribute| attribute.text.clone()))
+                    .join("/")
+            }
         };
         write!(out, "{:?}", text.chars().take(64).collect::<String>())
     }
@@ -135,6 +142,6 @@ fn decode(tag: Tag, content: &[u8]) -> Option<String> {
 }
 
 fn normalize(text: &str) -> String {
-    let words = text.split([' ', '\t', '\n', '\x0b', '\x0c', '\r']).filter(|it| !it.is_empty());
+    let words = text.split([' ', '\t', '\n', '\x0b', '\x0c', '\r']).filter(|word| !word.is_empty());
     Vec::from_iter(words).join(" ").to_ascii_lowercase()
 }

@@ -148,7 +148,7 @@ proptest! {
         let (mut from, mut to) = if to_client { (server, client) } else { (client, server) };
         let sealed = records.iter().flat_map(|(typ, bytes)| from.sealing.seal((*typ).into(), bytes[..].into()).unwrap());
         let (plain, end) = open(&mut to, sealed.collect(), 100);
-        let data: Vec<u8> = records.into_iter().filter(|it| it.0 == 23).flat_map(|it| it.1).collect();
+        let data: Vec<u8> = records.into_iter().filter(|record| record.0 == 23).flat_map(|record| record.1).collect();
         prop_assert!(data.starts_with(&plain) && (end.is_some() || plain == data));
     }
 
@@ -178,7 +178,8 @@ fn replayed_dropped_and_reflected_records_are_rejected() {
     for context in 0..6 {
         for order in [[0, 0], [0, 2], [0, 3]] {
             let (mut client, mut server) = pair(context);
-            let mut records = [b"a", b"b", b"c"].map(|it| client.seal(&[it]).unwrap()).to_vec();
+            let mut records =
+                [b"a", b"b", b"c"].map(|plain| client.seal(&[plain]).unwrap()).to_vec();
             records.push(server.seal(&[b"d"]).unwrap());
             let (plain, end) = open(&mut server, order.map(|at| &records[at][..]).concat(), 100);
             assert!(plain == b"a" && matches!(end, Some(InputEnd::Failed(_))), "{order:?}");

@@ -115,7 +115,7 @@ fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), Rejection
     let is_old_root = || {
         (certificate.is_version_1 && certificate.is_self_signed())
             || extensions.key_usage.is_some()
-            || extensions.netscape_type.is_some_and(|it| it & netscape_type::ANY_CA != 0)
+            || extensions.netscape_type.is_some_and(|bits| bits & netscape_type::ANY_CA != 0)
     };
     if !extensions.is_ca.unwrap_or_else(|| depth == path.len() - 1 && is_old_root()) {
         return Err(RejectionReason::NotCa);
@@ -123,7 +123,8 @@ fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), Rejection
     if !extensions.allows_key_usage(key_usage::KEY_CERT_SIGN) {
         return Err(RejectionReason::NoKeyCertSign);
     }
-    let cas_below = path[1..depth].iter().filter(|it| !it.is_self_issued()).count();
+    let cas_below =
+        path[1..depth].iter().filter(|certificate| !certificate.is_self_issued()).count();
     match extensions.path_length_max {
         Some(limit) if cas_below > limit => Err(RejectionReason::PathLength(limit)),
         _ => Ok(()),
@@ -136,8 +137,9 @@ impl Purpose {
     /// Returns whether the certificate's file explicitly trusts (`true`) or rejects (`false`) it
     /// for this purpose, or `None` if it does neither.
     pub fn trust_setting(self, certificate: &Certificate) -> Option<bool> {
-        let covers =
-            |list: &Vec<String>| list.iter().any(|it| it == self.oid() || it == ANY_PURPOSE);
+        let covers = |list: &Vec<String>| {
+            list.iter().any(|purpose| purpose == self.oid() || purpose == ANY_PURPOSE)
+        };
         let settings = &certificate.trust_settings;
         if covers(&settings.rejected) { Some(false) } else { settings.trusted.as_ref().map(covers) }
     }

@@ -21,9 +21,9 @@ pub fn inspect_certificates(bytes: &[u8], now: UnixTime) -> usize {
     };
     let mut certificates: Vec<_> = std::iter::from_fn(next).collect();
     let count = certificates.len();
-    for it in &certificates {
-        black_box((it.common_name(), it.uris(), it.expiry()));
-        black_box((it.subject.to_string(), it.subject.file_hash()));
+    for certificate in &certificates {
+        black_box((certificate.common_name(), certificate.uris(), certificate.expiry()));
+        black_box((certificate.subject.to_string(), certificate.subject.file_hash()));
     }
     // A mutated certificate has an invalid signature, so verification stops before these checks.
     let path: Vec<_> = certificates.iter().collect();

@@ -39,9 +39,9 @@ fn names_of(certificate: &Certificate, is_leaf: bool) -> Option<Vec<GeneralName>
     let subject = &certificate.subject;
     let mut names = certificate.extensions.alternative_names.clone();
     // Without a DNS name, clients fall back to the common name.
-    if is_leaf && !names.iter().any(|it| matches!(it, GeneralName::Dns(_))) {
+    if is_leaf && !names.iter().any(|name| matches!(name, GeneralName::Dns(_))) {
         for name in subject.common_names() {
-            let name = Some(name?.trim_end_matches('\0')).filter(|it| !it.contains('\0'))?;
+            let name = Some(name?.trim_end_matches('\0')).filter(|name| !name.contains('\0'))?;
             names.extend(looks_like_dns_name(name).then(|| GeneralName::Dns(name.into())));
         }
     }
@@ -57,7 +57,7 @@ fn looks_like_dns_name(name: &str) -> bool {
     let is_label = |label: &str| {
         !label.is_empty()
             && label.trim_matches('-') == label
-            && label.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     name.contains('.') && name.split('.').all(is_label)
 }
@@ -71,8 +71,9 @@ fn allows_all(constraints: &NameConstraints, names: &[GeneralName]) -> Option<bo
     }
     for name in names {
         let [permitted, excluded] = lists.map(|subtrees| {
-            let relevant = subtrees.iter().filter(|it| applies_to(&it.base, name));
-            let matches = relevant.map(|it| contains(&it.base, name).filter(|_| !it.has_bounds));
+            let relevant = subtrees.iter().filter(|subtree| applies_to(&subtree.base, name));
+            let matches = relevant
+                .map(|subtree| contains(&subtree.base, name).filter(|_| !subtree.has_bounds));
             matches.collect::<Option<Vec<bool>>>()
         });
         let permitted = permitted?;
@@ -133,7 +134,7 @@ fn strip_suffix<'a>(name: &'a [u8], suffix: &[u8]) -> Option<&'a [u8]> {
 }
 
 fn split_address(address: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = address.iter().rposition(|it| *it == b'@')?;
+    let at = address.iter().rposition(|byte| *byte == b'@')?;
     Some((&address[..at], &address[at + 1..]))
 }
 

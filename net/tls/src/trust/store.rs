@@ -23,8 +23,9 @@ impl Store {
 
     /// Whether the CA store has certificates, but no trust anchor at which a chain may end.
     pub fn lacks_anchor(&self) -> bool {
-        let is_anchor = |it: &Certificate| {
-            it.is_self_signed() || Purpose::BOTH.iter().any(|p| p.trust_setting(it) == Some(true))
+        let is_anchor = |certificate: &Certificate| {
+            certificate.is_self_signed()
+                || Purpose::BOTH.iter().any(|p| p.trust_setting(certificate) == Some(true))
         };
         !self.0.is_empty() && !self.0.iter().any(is_anchor)
     }
@@ -41,7 +42,9 @@ impl Store {
         let mut chain = Chain { certificates: vec![leaf], sent_count: 1, is_shadowed: false };
         let mut last = leaf;
         while !last.is_self_signed() && chain.certificates.len() < CHAIN_LENGTH_MAX {
-            let is_new = |it: &&Certificate| chain.certificates.iter().all(|old| old.der != it.der);
+            let is_new = |candidate: &&Certificate| {
+                chain.certificates.iter().all(|old| old.der != candidate.der)
+            };
             last = match best_issuer(last, self.0.iter(), now) {
                 Some(issuer) if is_new(&issuer) => issuer,
                 None if chain.sent_count == chain.certificates.len() => {
@@ -75,6 +78,7 @@ fn best_issuer<'a>(
     candidates: impl Iterator<Item = &'a Certificate>,
     now: UnixTime,
 ) -> Option<&'a Certificate> {
-    let matches = candidates.filter(|it| subject.names_as_issuer(it));
-    matches.min_by_key(|it| (it.extensions.defect.is_some(), check_time(it, now).is_err()))
+    let matches = candidates.filter(|issuer| subject.names_as_issuer(issuer));
+    matches
+        .min_by_key(|issuer| (issuer.extensions.defect.is_some(), check_time(issuer, now).is_err()))
 }

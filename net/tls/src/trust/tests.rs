@@ -83,7 +83,7 @@ fn all_usual_kinds_of_keys_work() {
 fn self_signed_certificate_is_accepted_only_if_trusted() {
     let directory = CertificateDirectory::create();
     for wish in
-        [AUTHORITY, USUAL, WITHOUT_EXTENSIONS].map(|it| CertificateSpec { issuer: None, ..it })
+        [AUTHORITY, USUAL, WITHOUT_EXTENSIONS].map(|spec| CertificateSpec { issuer: None, ..spec })
     {
         check(&directory, wish, "peer", ACCEPTED);
         check(&directory, CertificateSpec { years: EXPIRED.years, ..wish }, "peer", "expired");

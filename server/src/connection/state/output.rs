@@ -139,7 +139,10 @@ impl<R: Peers> Connection<R> {
     /// Takes the long strings that the output leaves out, when its send begins.
     #[inline]
     pub fn take_sent_insertions(&mut self) -> Option<Insertions> {
-        self.insertions.take().map(|insertions| *insertions).filter(|it| !it.is_empty())
+        self.insertions
+            .take()
+            .map(|insertions| *insertions)
+            .filter(|insertions| !insertions.is_empty())
     }
 
     /// Returns the kind and the output together, for a link that writes its own protocol.

@@ -47,7 +47,7 @@ impl<'t> InfoConverter<'t> {
         let Some((value, name)) = number(text).zip(names::of_field(field)) else { return };
         // Omit the metric for a missing certificate, which would otherwise look expired.
         let certificate = field.strip_suffix("_expires_in_seconds");
-        if certificate.is_some_and(|it| self.field(&format!("{it}_serial")) == "none") {
+        if certificate.is_some_and(|prefix| self.field(&format!("{prefix}_serial")) == "none") {
             return;
         }
         let help = format!("The INFO field {field}.");
@@ -91,7 +91,7 @@ impl<'t> InfoConverter<'t> {
             |name, help, labels: &[_]| out.metric(name, Gauge, help).add(labels, 1.0);
         let help = "Always 1. Use the Prometheus metric up to detect an unreachable node.";
         describe("redis_up", help, &[]);
-        let labels = OF_INSTANCE.map(|it| (it, self.field(it)));
+        let labels = OF_INSTANCE.map(|name| (name, self.field(name)));
         describe("redis_instance_info", "Information about this instance.", &labels);
         let labels = [("version", self.field("ringfort_version"))];
         describe("ringfort_build_info", "The Ringfort version.", &labels);

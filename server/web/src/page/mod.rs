@@ -26,7 +26,8 @@ pub const PARTS: [&str; 6] = [
 /// Returns the directives that the dashboard adds to a deny-all Content-Security-Policy.
 pub(crate) fn policy() -> &'static str {
     static POLICY: LazyLock<String> = LazyLock::new(|| {
-        let [style, script] = [STYLE, SCRIPT].map(|it| Base64::encode_string(&Sha256::digest(it)));
+        let [style, script] =
+            [STYLE, SCRIPT].map(|text| Base64::encode_string(&Sha256::digest(text)));
         format!(
             "; style-src 'sha256-{style}'; script-src 'sha256-{script}'; connect-src 'self'; img-src data:; \
              base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'"
