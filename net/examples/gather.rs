@@ -111,7 +111,8 @@ fn run(way: Way, values: &[Bytes]) -> (Duration, Duration) {
     let mut sockets = Sockets::open(&drivers, options).expect("a driver");
     let slot = sockets.attach(Token(0), stream.into());
 
-    let (wall, cpu) = (Instant::now(), thread_cpu_time());
+    let wall = Instant::now();
+    let cpu = thread_cpu_time();
     match way {
         Way::Copied => send_copied(&mut sockets, slot, values),
         Way::Pieces(pairs, bytes_max) => {

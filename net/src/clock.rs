@@ -114,11 +114,13 @@ fn scale() -> &'static Scale {
     static SCALE: OnceLock<Scale> = OnceLock::new();
     SCALE.get_or_init(|| {
         if has_constant_counter() {
-            let (start, ticks) = (Instant::now(), counter());
+            let start = Instant::now();
+            let ticks = counter();
             while start.elapsed() < Duration::from_millis(5) {
                 std::hint::spin_loop();
             }
-            let (elapsed_ns, ticks) = (start.elapsed().as_nanos(), counter().wrapping_sub(ticks));
+            let elapsed_ns = start.elapsed().as_nanos();
+            let ticks = counter().wrapping_sub(ticks);
             if ticks > 0 && ticks < u64::MAX / 2 {
                 return Scale {
                     counter: true,
@@ -176,7 +178,8 @@ mod tests {
     #[test]
     fn ticks_are_monotonic_and_match_the_monotonic_clock() {
         Ticks::calibrate();
-        let (start, ticks) = (Instant::now(), Ticks::now());
+        let start = Instant::now();
+        let ticks = Ticks::now();
         while start.elapsed() < Duration::from_millis(20) {
             std::hint::spin_loop();
         }

@@ -70,7 +70,8 @@ pub fn perform_handshake(
     mut handshake: Handshake,
     timeout: Duration,
 ) -> Result<Stream, TlsError> {
-    let (mut socket, began) = (TcpStream::from(socket), Instant::now());
+    let mut socket = TcpStream::from(socket);
+    let began = Instant::now();
     crate::handshaker::prepare(&socket).map_err(TlsError::Io)?;
     loop {
         let awaited = match handshake.advance(&mut socket)? {

@@ -209,7 +209,8 @@ mod tests {
         let drivers = Drivers::select(backend, 0).unwrap();
         let executor = FileExecutor::start("test-files", &drivers).unwrap();
         executor.run(move |files| async move { done.send(job(files, for_job).await).unwrap() });
-        let (result, content) = (result.recv().unwrap(), std::fs::read(&path));
+        let result = result.recv().unwrap();
+        let content = std::fs::read(&path);
         std::fs::remove_file(path).unwrap();
         result.unwrap();
         content.unwrap()

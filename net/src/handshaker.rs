@@ -145,7 +145,8 @@ impl Thread {
     }
 
     fn watch(&mut self, number: u64, mut active: Box<ActiveHandshake>, wanted: EventFlags) {
-        let (socket, data) = (&active.socket, EventData::new_u64(number));
+        let socket = &active.socket;
+        let data = EventData::new_u64(number);
         let watched = match active.awaited.replace(wanted) {
             Some(before) if before == wanted => Ok(()),
             Some(_) => epoll::modify(&self.epoll, socket, data, wanted).map_err(io::Error::from),

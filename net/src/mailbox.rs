@@ -120,7 +120,8 @@ impl<T: Send> Mailbox<T> {
     /// Sends `message` to worker `to` without waiting. The receiver can see the message at once; it
     /// is woken at [`Mailbox::flush`]. `to` may be this worker. Panics if it is out of range.
     pub fn send(&mut self, to: usize, message: T) {
-        let (inbox, peer) = (&self.inboxes[to], &mut self.peers[to]);
+        let inbox = &self.inboxes[to];
+        let peer = &mut self.peers[to];
         inbox.queue.push((self.worker, message));
         peer.sent = peer.sent.wrapping_add(1);
         peer.sent_since_flush = true;
@@ -177,7 +178,8 @@ impl<T: Send> Mailbox<T> {
     pub fn flush(&mut self) {
         let own_flows = &self.inboxes[self.worker].flows;
         self.active.retain(|&other| {
-            let (peer, inbox) = (&mut self.peers[other], &self.inboxes[other]);
+            let peer = &mut self.peers[other];
+            let inbox = &self.inboxes[other];
             if peer.overflow_len(self.window) > 0 {
                 peer.synchronize(&inbox.flows[self.worker], self.window);
             }
@@ -203,7 +205,8 @@ impl<T: Send> Mailbox<T> {
     pub fn has_work(&self) -> bool {
         !self.inboxes[self.worker].queue.is_empty()
             || self.active.iter().any(|&other| {
-                let (peer, inbox) = (&self.peers[other], &self.inboxes[other]);
+                let peer = &self.peers[other];
+                let inbox = &self.inboxes[other];
                 peer.overflow_len(self.window) > 0
                     && inbox.flows[self.worker].received.load(Relaxed) != peer.acknowledged
             })
@@ -322,7 +325,8 @@ mod tests {
                 std::thread::spawn(move || {
                     let mut sockets = sockets_for(&mailbox);
                     let to = 1 - mailbox.worker();
-                    let (mut sent, mut received) = (0, 0);
+                    let mut sent = 0;
+                    let mut received = 0;
                     while sent < MESSAGES || received < MESSAGES || mailbox.overflow_len(to) > 0 {
                         while sent < MESSAGES && mailbox.overflow_len(to) < 4 {
                             mailbox.send(to, sent);

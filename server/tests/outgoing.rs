@@ -208,7 +208,8 @@ fn auth_completes_before_any_command_is_sent() {
             let _ = socket.read(&mut [0]);
         },
     ]);
-    let (user, password) = (Some(b"bob".to_vec()), Some(b"pw".to_vec()));
+    let user = Some(b"bob".to_vec());
+    let password = Some(b"pw".to_vec());
     let target = Target { user, password, ..target };
     on_a_worker(|worker| async move {
         assert_eq!(ping(&worker, &target, PATIENCE_MS).await, Ok(pong()));

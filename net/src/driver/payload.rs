@@ -98,7 +98,8 @@ impl Unsent {
                 return;
             }
             bytes -= rest;
-            (self.piece, self.offset) = (self.piece + 1, 0);
+            self.piece += 1;
+            self.offset = 0;
         }
         debug_assert_eq!(bytes, 0, "more bytes were sent than were queued");
     }
@@ -125,7 +126,8 @@ mod tests {
     /// operation. Returns the iovec lengths of each operation.
     fn check(lengths: &[usize], taken_max: usize) -> Vec<Vec<usize>> {
         let (mut unsent, expected) = unsent(lengths);
-        let (mut sent, mut operations) = (Vec::new(), Vec::new());
+        let mut sent = Vec::new();
+        let mut operations = Vec::new();
         loop {
             let message: Vec<&[u8]> = unsent.next_message().collect();
             operations.push(message.iter().map(|slice| slice.len()).collect());

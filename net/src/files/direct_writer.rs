@@ -74,7 +74,8 @@ impl DirectWriter {
 
     fn begin_write(&mut self) {
         let buffer = std::mem::replace(&mut self.buffer, Vec::with_capacity(BUFFER_BYTES));
-        let (file, offset) = (Rc::clone(&self.file), self.offset);
+        let file = Rc::clone(&self.file);
+        let offset = self.offset;
         self.offset += buffer.len() as u64;
         self.writes.push_back(spawn_local(async move { write(&file, &buffer, offset).await }));
     }

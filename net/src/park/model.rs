@@ -26,7 +26,9 @@ fn check(wakers: usize) {
         let eventfd = Arc::new(AtomicUsize::new(0));
         let threads: Vec<_> = (0..wakers)
             .map(|_| {
-                let (parked, mail, eventfd) = (parked.clone(), mail.clone(), eventfd.clone());
+                let parked = parked.clone();
+                let mail = mail.clone();
+                let eventfd = eventfd.clone();
                 loom::thread::spawn(move || {
                     mail.fetch_add(1, Ordering::Release);
                     if parked.take_wake() {
@@ -59,8 +61,10 @@ fn registered_waiter_is_always_woken() {
         let reached = Arc::new(AtomicUsize::new(0));
         let eventfd = Arc::new(AtomicUsize::new(0));
         let thread = {
-            let (parked, waiting) = (parked.clone(), waiting.clone());
-            let (reached, eventfd) = (reached.clone(), eventfd.clone());
+            let parked = parked.clone();
+            let waiting = waiting.clone();
+            let reached = reached.clone();
+            let eventfd = eventfd.clone();
             loom::thread::spawn(move || {
                 reached.store(1, Ordering::Release);
                 loom::sync::atomic::fence(Ordering::SeqCst);

@@ -90,7 +90,8 @@ impl Network {
     pub fn add_worker(&self, listener: usize) -> Sockets {
         let worker = self.0.borrow().workers.len();
         self.0.borrow_mut().workers.push(WorkerState::default());
-        let (network, completions) = (self.clone(), VecDeque::new());
+        let network = self.clone();
+        let completions = VecDeque::new();
         let driver = SimulatedDriver { network, worker, attached: Vec::new(), completions };
         let mut sockets = Sockets::with_driver(Box::new(driver));
         if worker == 0 {
@@ -126,7 +127,8 @@ impl Network {
 
     /// Opens a connection from the node, which must attach the returned socket.
     pub fn dial(&self) -> (PipeId, OwnedFd) {
-        let (socket, pipes) = (placeholder_socket(), &mut self.0.borrow_mut().pipes);
+        let socket = placeholder_socket();
+        let pipes = &mut self.0.borrow_mut().pipes;
         pipes.push(Pipe { unattached: Some(inode_of(&socket)), ..Pipe::default() });
         (PipeId(pipes.len() - 1), socket)
     }
@@ -237,7 +239,10 @@ impl Driver for SimulatedDriver {
     }
 
     fn close(&mut self, index: u32) {
-        self.with_pipe(index, |pipe| (pipe.is_closed_by_node, pipe.output) = (true, None));
+        self.with_pipe(index, |pipe| {
+            pipe.is_closed_by_node = true;
+            pipe.output = None;
+        });
         self.release(index);
     }
 
@@ -249,7 +254,10 @@ impl Driver for SimulatedDriver {
             return None;
         }
         let inode = Some(inode_of(&self.attachment(index).1));
-        self.with_pipe(index, |pipe| (pipe.unattached, pipe.is_paused) = (inode, false));
+        self.with_pipe(index, |pipe| {
+            pipe.unattached = inode;
+            pipe.is_paused = false;
+        });
         Some(self.release(index))
     }
 

@@ -108,10 +108,13 @@ impl Encrypted {
 
     /// Encrypts as much of `plain` as fits in one record. Returns an empty vector if none is left.
     fn next_record(&mut self, plain: &mut Unsent) -> Result<Vec<u8>, TlsError> {
-        let (mut parts, mut count, mut bytes) = ([&[][..]; RECORD_PARTS_MAX], 0, 0);
+        let mut parts = [&[][..]; RECORD_PARTS_MAX];
+        let mut count = 0;
+        let mut bytes = 0;
         for (part, slice) in parts.iter_mut().zip(plain.slices(PLAIN_BYTES_MAX)) {
             *part = slice;
-            (count, bytes) = (count + 1, bytes + slice.len());
+            count += 1;
+            bytes += slice.len();
         }
         let record = if count == 0 { Vec::new() } else { self.cipher.seal(&parts[..count])? };
         plain.advance(bytes);

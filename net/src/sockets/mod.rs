@@ -535,7 +535,8 @@ impl Connection {
     /// Invalidates the connection's slot and ends its events. Returns its TLS state.
     fn retire(&mut self) -> Option<Box<Encrypted>> {
         self.generation = self.generation.wrapping_add(1);
-        (self.is_plain, self.has_ended) = (false, true);
+        self.is_plain = false;
+        self.has_ended = true;
         self.encrypted.take()
     }
 

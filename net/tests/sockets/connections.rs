@@ -307,7 +307,8 @@ fn wait_ends_on_timeout_data_and_wake(backend: Backend) {
     const WAKES: u32 = 1000;
     let asked = Arc::new(AtomicU32::new(0));
     let seen = Arc::new(AtomicU32::new(0));
-    let (their_asked, their_seen) = (asked.clone(), seen.clone());
+    let their_asked = asked.clone();
+    let their_seen = seen.clone();
     let thread = std::thread::spawn(move || {
         for wake in 1..=WAKES {
             their_asked.store(wake, Ordering::Release);
@@ -334,7 +335,9 @@ fn sleeping_worker_wakes_for_data_and_for_wakers(backend: Backend) {
     let waker = Waker::new().unwrap();
     let asked = Arc::new(AtomicU32::new(0));
     let seen = Arc::new(AtomicU32::new(0));
-    let (their_waker, their_asked, their_seen) = (waker.clone(), asked.clone(), seen.clone());
+    let their_waker = waker.clone();
+    let their_asked = asked.clone();
+    let their_seen = seen.clone();
     let worker = std::thread::spawn(move || {
         let mut server = Echo::new(backend, SMALL);
         server.sockets.set_waker(&their_waker).unwrap();
@@ -382,7 +385,8 @@ fn queued_operations_and_arrived_data_count_as_work(backend: Backend) {
 /// A worker that always has output to send, and so never waits, still receives.
 fn constant_output_does_not_starve_input(backend: Backend) {
     let mut server = Echo::new(backend, SMALL);
-    let ((busy, _reader), (_, mut peer)) = (server.pair(), server.pair());
+    let (busy, _reader) = server.pair();
+    let (_, mut peer) = server.pair();
     for iteration in 0..6 {
         if iteration == 4 {
             peer.write_all(b"hello").unwrap();
@@ -427,7 +431,8 @@ fn failing_listener_backs_off(backend: Backend) {
     // From now on the socket is always ready, and each accept fails.
     socket2::SockRef::from(&listener).shutdown(Shutdown::Both).unwrap();
     server.sockets.listen(7, listener);
-    let (started_us, mut failures) = (ringfort_net::clock::monotonic_us(), 0);
+    let started_us = ringfort_net::clock::monotonic_us();
+    let mut failures = 0;
     while failures < 3 {
         server.sockets.iterate_waiting().unwrap();
         while let Some(event) = server.sockets.next_event() {
@@ -442,7 +447,8 @@ fn failing_listener_backs_off(backend: Backend) {
 /// same iteration. Otherwise the caller would time out peers that have answered.
 fn input_that_arrives_during_a_stall_is_returned_at_once(backend: Backend) {
     let mut server = Echo::new(backend, SMALL);
-    let ((_, mut slow), (_, mut peer)) = (server.pair(), server.pair());
+    let (_, mut slow) = server.pair();
+    let (_, mut peer) = server.pair();
     slow.write_all(b"slow").unwrap();
     server.sockets.iterate().unwrap();
     while let Some(event) = server.sockets.next_event() {

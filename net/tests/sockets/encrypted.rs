@@ -32,7 +32,8 @@ fn next(sockets: &mut Sockets) -> Event {
 /// With both ends attached, waits until the receiver has `bytes` bytes and the send has
 /// completed. Returns the bytes and the send's event.
 fn transfer(sockets: &mut Sockets, bytes: usize) -> (Vec<u8>, Event) {
-    let (mut received, mut sent) = (Vec::new(), None);
+    let mut received = Vec::new();
+    let mut sent = None;
     while received.len() < bytes || sent.is_none() {
         match next(sockets) {
             Event::Received { token: RECEIVER, buffer } => received.extend_from_slice(&buffer),
@@ -50,7 +51,8 @@ fn buffers_and_pieces_of_any_length_arrive_through_buffers_of_any_size(backend: 
             backend,
             DriverOptions { buffers: 4, buffer_bytes, ..DriverOptions::default() },
         );
-        let ([client, server], (near, far)) = (established(), UnixStream::pair().unwrap());
+        let [client, server] = established();
+        let (near, far) = UnixStream::pair().unwrap();
         let slot = sockets.attach(SENDER, Stream::with_tls(near, server));
         sockets.attach(RECEIVER, Stream::with_tls(far, client));
         for lengths in lists {
@@ -82,7 +84,8 @@ fn buffers_and_pieces_of_any_length_arrive_through_buffers_of_any_size(backend: 
 /// Attaches a TLS connection whose handshake arrived together with `PING` and a `close_notify`.
 /// Returns its handle and the peer's socket.
 fn attach_with_unread(sockets: &mut Sockets) -> (ConnectionSlot, UnixStream) {
-    let ([mut client, mut server], (near, far)) = (established(), UnixStream::pair().unwrap());
+    let [mut client, mut server] = established();
+    let (near, far) = UnixStream::pair().unwrap();
     server.unread =
         [client.cipher.seal(&[b"PING"]).unwrap(), client.cipher.close().unwrap()].concat();
     (sockets.attach(RECEIVER, Stream::with_tls(near, server)), far)
@@ -115,12 +118,14 @@ fn long_send_fails_when_the_peer_closes_and_returns_its_buffer(backend: Backend)
 
 /// The connection changes drivers after every few bytes, so also in the middle of records.
 fn a_connection_continues_on_another_driver(backend: Backend) {
-    let ([mut client, server], (near, mut far)) = (established(), UnixStream::pair().unwrap());
+    let [mut client, server] = established();
+    let (near, mut far) = UnixStream::pair().unwrap();
     let mut drivers = [(); 2].map(|()| crate::open(backend, DriverOptions::default()));
     let sent: Vec<u8> = (0..=250).cycle().take(5000).collect();
     let records: Vec<u8> =
         sent.chunks(300).flat_map(|chunk| client.cipher.seal(&[chunk]).unwrap()).collect();
-    let (mut stream, mut received) = (Stream::with_tls(near, server), Vec::new());
+    let mut stream = Stream::with_tls(near, server);
+    let mut received = Vec::new();
     for (turn, part) in records.chunks(97).enumerate() {
         let sockets = &mut drivers[turn % 2];
         let slot = sockets.attach(RECEIVER, stream);

@@ -260,7 +260,8 @@ impl CommonConfig {
         let builder = if auth == ClientAuth::NotAsked {
             builder.with_no_client_auth()
         } else {
-            let (trust, is_required) = (Arc::clone(&self.trust), auth == ClientAuth::Required);
+            let trust = Arc::clone(&self.trust);
+            let is_required = auth == ClientAuth::Required;
             builder.with_client_cert_verifier(Arc::new(ClientVerifier { trust, is_required }))
         };
         let mut config = builder.with_cert_resolver(identity.clone());

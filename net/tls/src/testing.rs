@@ -206,8 +206,10 @@ pub fn perform_handshake(
     server: &Context,
     callers: PeerKind,
 ) -> Result<[Established; 2], TlsError> {
-    let (mut client, mut server) = (client.connect("localhost")?, server.accept(callers)?);
-    let (mut near, mut far) = (Wire::default(), Wire::default());
+    let mut client = client.connect("localhost")?;
+    let mut server = server.accept(callers)?;
+    let mut near = Wire::default();
+    let mut far = Wire::default();
     loop {
         let progress = [client.advance(&mut near)?, server.advance(&mut far)?];
         near.exchange(&mut far);

@@ -45,7 +45,8 @@ pub fn take(threads: &[(String, Thread)], duration: Duration) -> io::Result<Vec<
         });
     }
     drop(sampler);
-    let (mut names, mut folded) = (HashMap::new(), BTreeMap::<String, u64>::new());
+    let mut names = HashMap::new();
+    let mut folded = BTreeMap::<String, u64>::new();
     for ((thread, functions), samples) in stacks {
         let Some(mut line) = threads.get(thread).map(|(name, _)| name.clone()) else { continue };
         for function in functions.into_iter().rev() {

@@ -27,7 +27,8 @@ impl<R: Role> Server<R> {
             connection.session_mut().set_user(Arc::clone(user));
             connection.session_mut().authenticated = true;
         } else if let Some(name) = names.first() {
-            let (denied, context) = (Denied::Certificate, Context::TopLevel);
+            let denied = Denied::Certificate;
+            let context = Context::TopLevel;
             let refusal = Refusal { denied, context, object: b"", user: name.as_bytes() };
             self.note_refusal(Sender::Here(connection), refusal);
         }

@@ -149,7 +149,8 @@ pub(crate) fn refuse<R: Role>(
     connection: &mut Connection<R>,
     command: &Command,
 ) -> Option<Flow> {
-    let (server, session) = (role.server_mut(), connection.session());
+    let server = role.server_mut();
+    let session = connection.session();
     let (database, context) = match &session.transaction {
         Some(transaction) => (transaction.database.unwrap_or(session.database), Context::Queue),
         None => (session.database, Context::TopLevel),

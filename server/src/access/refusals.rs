@@ -25,7 +25,8 @@ impl<R: Role> Server<R> {
             Sender::Client(id) => (id, self.connections().client_in_place(id)),
         };
         let line = connection.map(|connection| connection.describe(self.now())).unwrap_or_default();
-        let (now_ms, entries_max) = (self.now().wall_ms, self.settings().acl_log_max);
+        let now_ms = self.now().wall_ms;
+        let entries_max = self.settings().acl_log_max;
         lock(&self.shared().refusals).add(&refusal, (id, &line), now_ms, entries_max);
     }
 

@@ -22,7 +22,8 @@ use crate::role::service::ServiceEvent;
 /// whose user was deleted or may no longer have their subscriptions or streams, and ends blocking
 /// commands that are now forbidden. `by` is the ID of the client that made the change.
 pub fn review<R: Role>(role: &mut R, by: u64) {
-    let (mut has_changed, mut closing) = (false, Vec::new());
+    let mut has_changed = false;
+    let mut closing = Vec::new();
     for index in (0..role.server().connections().capacity()).map(ConnectionId) {
         let Some(mut connection) = role.server_mut().take_connection(index) else { continue };
         let server = role.server_mut();

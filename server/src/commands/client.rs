@@ -88,7 +88,8 @@ pub fn run<R: Role>(
             connection.reply().int(redirect);
         }
         ClientTrackinginfo => {
-            let (session, mut info) = (connection.session(), Vec::new());
+            let session = connection.session();
+            let mut info = Vec::new();
             write_tracking_info(session, &mut Reply::new(&mut info, session.protocol));
             connection.reply_buffer().extend(info);
         }

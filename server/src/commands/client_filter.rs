@@ -60,7 +60,8 @@ impl ClientFilter {
         let mut filter = ClientFilter { conditions: Vec::new(), skips_caller: is_kill };
         let mut at = 2;
         while at < args.len() {
-            let (word, value) = (args[at].to_ascii_lowercase(), args.get(at + 1));
+            let word = args[at].to_ascii_lowercase();
+            let value = args.get(at + 1);
             let (name, wanted) =
                 word.strip_prefix(b"not-").map_or((&word[..], true), |name| (name, false));
             let value = value.ok_or(Error::SYNTAX)?;
@@ -121,7 +122,8 @@ impl ClientFilter {
 impl Condition {
     /// `name` is in lower case. `wanted` is false if it had the prefix `not-`.
     fn parse(name: &[u8], value: &[u8], wanted: bool, settings: &Settings) -> Result<Self, Error> {
-        let (text, prefix) = (String::from_utf8_lossy(value), if wanted { "" } else { "NOT-" });
+        let text = String::from_utf8_lossy(value);
+        let prefix = if wanted { "" } else { "NOT-" };
         let letters = |what: &str, known: &[u8]| {
             if value.iter().all(|letter| known.contains(letter)) {
                 return Ok(value.to_vec());
@@ -251,9 +253,13 @@ mod tests {
     #[track_caller]
     fn matches(filters: &str, caller: u64) -> bool {
         let mut session = Session::of_client(Settings::default().users.default_user());
-        (session.name, session.library_name) = ("n".into(), "l".into());
-        (session.database, session.no_evict, session.caller.no_touch) = (3, true, true);
-        let (peer, local) = ("[::1]:5".into(), "[::1]:6".into());
+        session.name = "n".into();
+        session.library_name = "l".into();
+        session.database = 3;
+        session.no_evict = true;
+        session.caller.no_touch = true;
+        let peer = "[::1]:5".into();
+        let local = "[::1]:6".into();
         let connection =
             Connection::<Bare>::new(7, Token(0), ConnectionSlot::NONE, session, -1, peer, local, 0);
         parse(filters).unwrap().matches(&connection, caller, 2000)

@@ -28,10 +28,12 @@ fn parse_filter<R: Role>(
 
 pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let wanted = parse_filter(client, args, FilterUse::List)?;
-    let (asking, argument_bytes) = (client.id, args.bytes());
+    let asking = client.id;
+    let argument_bytes = args.bytes();
     let on_workers = Arc::clone(&wanted);
     let parts = on_all_workers(&client.worker, move |worker| {
-        let (now, connections) = (worker.server().now(), worker.server().connections());
+        let now = worker.server().now();
+        let connections = worker.server().connections();
         let shown = connections
             .iter()
             .filter(|(_, connection)| on_workers.matches(connection, asking, now.mono_ms()));

@@ -105,7 +105,8 @@ async fn entries<R: Role>(client: &Client<R>, kind: CommandLogKind) -> Vec<Comma
         for (id, (peer, name)) in known.into_iter().flatten() {
             for entry in entries.iter_mut().filter(|entry| entry.client == id) {
                 if entry.peer.is_empty() {
-                    (entry.peer, entry.name) = (peer.clone(), name.clone());
+                    entry.peer = peer.clone();
+                    entry.name = name.clone();
                 }
             }
         }

@@ -80,7 +80,8 @@ pub async fn graph<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<
     let samples: Vec<(i64, u64)> = event.samples.iter().copied().collect();
     let high = samples.iter().map(|(_, ms)| *ms).max().unwrap_or(0);
     let low = samples.iter().map(|(_, ms)| *ms).min().unwrap_or(0);
-    let (worst, rule) = (event.worst_ms, "-".repeat(80));
+    let worst = event.worst_ms;
+    let rule = "-".repeat(80);
     let mut text =
         format!("{name} - high {high} ms, low {low} ms (all time high {worst} ms)\n{rule}\n");
     let height = |ms: u64| {

@@ -104,7 +104,8 @@ mod tests {
     /// its size, which would count against `maxmemory-clients`.
     #[test]
     fn long_argument_allocates_only_its_size() {
-        let (mut input, mut parser) = (InputBuffer::default(), Parser::default());
+        let mut input = InputBuffer::default();
+        let mut parser = Parser::default();
         let command = [&b"*1\r\n$1000000\r\n"[..], &[b'x'; 1_000_000], b"\r\n"].concat();
         for piece in command.chunks(10_000) {
             if parser.wanted() >= input.len() + piece.len() {
@@ -122,7 +123,8 @@ mod tests {
     /// Regression: the buffer grew by one argument at a time, which copied it for each.
     #[test]
     fn many_long_arguments_grow_the_buffer_geometrically() {
-        let (mut input, mut parser) = (InputBuffer::default(), Parser::default());
+        let mut input = InputBuffer::default();
+        let mut parser = Parser::default();
         let argument = [&b"$20000\r\n"[..], &[b'x'; 20_000], b"\r\n"].concat();
         let command = [b"*500\r\n".to_vec(), argument.repeat(500)].concat();
         let mut capacities = Vec::new();
@@ -151,7 +153,9 @@ mod tests {
 
     #[test]
     fn consumed_input_is_dropped_and_the_rest_keeps_its_order() {
-        let (mut input, mut next, mut expected) = (InputBuffer::default(), 0u8, Vec::new());
+        let mut input = InputBuffer::default();
+        let mut next = 0u8;
+        let mut expected = Vec::new();
         for round in 0..200 {
             for _ in 0..round % 7 {
                 input.keep(&[next, next]);

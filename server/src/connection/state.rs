@@ -225,7 +225,8 @@ impl<R: Peers> Connection<R> {
 
     /// Creates a connection without a socket.
     pub fn detached() -> Self {
-        let (slot, session) = (ConnectionSlot::NONE, Session::default());
+        let slot = ConnectionSlot::NONE;
+        let session = Session::default();
         Connection::new(1, Token(0), slot, session, -1, String::new(), String::new(), 0)
     }
 

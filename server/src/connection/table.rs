@@ -116,7 +116,8 @@ impl<R: Peers> Connections<R> {
     /// Returns the index of the connection that `token` identifies, unless it has been closed.
     #[inline]
     pub fn index_of(&self, token: Token) -> Option<ConnectionId> {
-        let (index, generation) = (ConnectionId(token.0 as u32), (token.0 >> 32) as u32);
+        let index = ConnectionId(token.0 as u32);
+        let generation = (token.0 >> 32) as u32;
         (self.entries.get(index.0 as usize)?.generation == generation).then_some(index)
     }
 

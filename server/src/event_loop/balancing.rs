@@ -42,7 +42,8 @@ impl Balancing {
                 now_us,
             );
             *lock(&server.shared().workers[server.id()].load) = load;
-            (self.started_us, self.at_start) = (now_us, *server.stats());
+            self.started_us = now_us;
+            self.at_start = *server.stats();
         }
         if server.shuffles_clients() {
             let from = server.id();
@@ -87,7 +88,8 @@ fn client_counts(shares: &[(usize, f64)], clients: usize) -> Vec<usize> {
     let total: f64 = shares.iter().map(|(_, share)| share).sum();
     let moved = (total * clients as f64).round() as usize;
     let moved = moved.min(clients.saturating_sub(usize::from(total < 1.0))).min(MOVED_CLIENTS_MAX);
-    let (mut share_so_far, mut count_so_far) = (0.0, 0);
+    let mut share_so_far = 0.0;
+    let mut count_so_far = 0;
     let count = |(_, share): &(usize, f64)| {
         share_so_far += share;
         let count = (share_so_far / total * moved as f64).round() as usize - count_so_far;

@@ -45,7 +45,8 @@ pub(crate) fn dispatch<R: Role>(
 ) -> Flow {
     let spec = command.spec;
     connection.note_command(LastCommand::Known(spec));
-    let (server, session) = (role.server(), connection.session());
+    let server = role.server();
+    let session = connection.session();
     let is_forbidden =
         |user: &Arc<User>| server.check_permissions(user, command, session.database).is_err();
     if !session.is_plain()

@@ -59,7 +59,9 @@ pub fn launch(
     // Each worker drops its sender once it has created its driver or failed to.
     let (begins, begun) = mpsc::channel::<()>();
     let starts = starts.into_iter().zip(mailboxes).map(|(start, mailbox)| {
-        let (shared, wakers, begins) = (Arc::clone(shared), Arc::clone(&wakers), begins.clone());
+        let shared = Arc::clone(shared);
+        let wakers = Arc::clone(&wakers);
+        let begins = begins.clone();
         move || {
             ringfort_heap::register_worker();
             // The other workers must not continue without a failed worker's state.

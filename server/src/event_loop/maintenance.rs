@@ -131,13 +131,14 @@ fn idle_ms<R: Role>(server: &mut Server<R>, index: ConnectionId) -> u64 {
         || connection.session().monitor
         || !connection.kind().is_client();
     let waits = !connection.waits_only_for_client() || connection.pending_replies().count() > 0;
-    let (slot, is_sending) = (connection.slot(), connection.is_sending());
+    let slot = connection.slot();
+    let is_sending = connection.is_sending();
     let waits_for_disk = is_sending && !server.sockets().is_sending(slot);
     if listens || waits || waits_for_disk {
         return 0;
     }
-    let (progress, now_ms) =
-        (is_sending.then(|| server.sockets().send_progress(slot)), server.now().mono_ms());
+    let progress = is_sending.then(|| server.sockets().send_progress(slot));
+    let now_ms = server.now().mono_ms();
     let Some(connection) = server.connection(index) else { return 0 };
     if let Some(progress) = progress {
         connection.note_send_progress(progress, now_ms);

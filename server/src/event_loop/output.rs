@@ -158,7 +158,8 @@ impl<R: Role> Server<R> {
     fn note_output_limit(&mut self, index: ConnectionId) {
         self.stats_mut().output_limit_disconnections += 1;
         if let Some(connection) = self.connection(index) {
-            let (id, peer) = (connection.id(), connection.peer());
+            let id = connection.id();
+            let peer = connection.peer();
             crate::warning!(
                 "Disconnecting client id={id} addr={peer}: its replies exceed the output buffer \
                  limit"
@@ -170,7 +171,8 @@ impl<R: Role> Server<R> {
 /// Handles a completed send: recycles the buffer, and resumes or closes the connection.
 pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::io::Result<()>) {
     let server = role.server_mut();
-    let (now_ms, index) = (server.now().mono_ms(), server.index_of(token));
+    let now_ms = server.now().mono_ms();
+    let index = server.index_of(token);
     // A spare buffer counts against `maxmemory`. If the invalidations of evicted keys left large
     // ones behind, those would cause more evictions.
     let is_dropped = server.settings().maxmemory_bytes > 0

@@ -62,10 +62,12 @@ impl<R: Role> EventLoop<R> {
         let mut role = handle.borrow_mut();
         let server = role.server_mut();
         server.set_handle(&handle);
-        let (waker, spin_us) = (server.mailbox().waker().clone(), server.settings().spin_us);
+        let waker = server.mailbox().waker().clone();
+        let spin_us = server.settings().spin_us;
         server.sockets_mut().set_waker(&waker)?;
         drop(role);
-        let (tasks, maintenance) = (Tasks::new(waker), Maintenance::default());
+        let tasks = Tasks::new(waker);
+        let maintenance = Maintenance::default();
         Ok(EventLoop { handle, tasks, maintenance, spin: Spin::new(spin_us), spin_us })
     }
 

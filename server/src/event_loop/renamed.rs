@@ -49,11 +49,14 @@ fn dispatch_as<R: Role, S: CommandSource<R>>(
     connection: &mut Connection<R>,
     args: &Args,
 ) -> Flow {
-    let (frame, mut batch, mut prepared) = (encoded(args.iter()), Batch::default(), Vec::new());
+    let frame = encoded(args.iter());
+    let mut batch = Batch::default();
+    let mut prepared = Vec::new();
     let (_, parsed) = Parser::default().parse(&frame, &Limits::NONE, 1, &mut batch);
     parsed.expect("the arguments were just encoded as valid RESP");
     role.prepare(connection.session(), &batch, &frame, &mut prepared);
-    let (args, prepared) = (batch.args(0, &frame), &prepared[0]);
+    let args = batch.args(0, &frame);
+    let prepared = &prepared[0];
     if let Some(flow) = S::intercept(role, index, connection, &args, prepared) {
         return flow;
     }

@@ -43,7 +43,8 @@ pub async fn enforce_client_limit<R: Role>(worker: &Handle<R>) {
 /// `maxmemory-clients`. Returns the worker that has to continue, if any.
 fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     let server = role.server_mut();
-    let (limit, own) = (server.settings().client_bytes_max, server.id());
+    let limit = server.settings().client_bytes_max;
+    let own = server.id();
     let mut clients = measure_and_publish(server);
     if limit == 0 {
         return None;

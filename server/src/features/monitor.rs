@@ -68,7 +68,8 @@ impl<R: Role> Server<R> {
 /// iteration.
 #[cold]
 pub(crate) fn send_lines<R: Role>(role: &mut R) {
-    let (id, workers) = (role.server().id(), role.server().workers());
+    let id = role.server().id();
+    let workers = role.server().workers();
     for to in 0..workers {
         let server = role.server_mut();
         if server.monitors_mut().take_overflow(to) && to != id {
@@ -176,7 +177,8 @@ pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &C
         return;
     }
     let us = ringfort_net::clock::wall_clock_us();
-    let (seconds, rest) = (us / 1_000_000, us % 1_000_000);
+    let seconds = us / 1_000_000;
+    let rest = us % 1_000_000;
     write!(lines, "+{seconds}.{rest:06} [{database} {label}]")
         .expect("writing to a Vec cannot fail");
     for arg in command.shown_args() {

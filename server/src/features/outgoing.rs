@@ -85,7 +85,8 @@ pub async fn ask_metered<R: Role>(
         (number, answer, connects)
     };
     if connects {
-        let (handle, target) = (worker.clone(), target.clone());
+        let handle = worker.clone();
+        let target = target.clone();
         worker.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
     }
     answer.await.unwrap_or_else(|| {

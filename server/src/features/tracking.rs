@@ -38,7 +38,8 @@ pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Resu
 
 async fn inbox_of<R: Role>(worker: &Handle<R>, client: u64) -> Result<Arc<Inbox>, Error> {
     let open = move |role: &mut R| {
-        let (here, connections) = (role.server().id(), role.server_mut().connections_mut());
+        let here = role.server().id();
+        let connections = role.server_mut().connections_mut();
         Some(
             connections
                 .client(client)
@@ -56,8 +57,10 @@ fn begin<R: Role>(
     request: &TrackingRequest,
     redirect: Option<Arc<Inbox>>,
 ) -> CommandResult {
-    let (mode, no_loop) = (request.mode(connection.session().tracking())?, request.no_loop);
-    let (inbox, session) = (connection.open_inbox(role.server().id()), connection.session_mut());
+    let mode = request.mode(connection.session().tracking())?;
+    let no_loop = request.no_loop;
+    let inbox = connection.open_inbox(role.server().id());
+    let session = connection.session_mut();
     // The link to a primary has no user, and no cache.
     let Some((tracking, user)) = role.tracking().zip(session.user().cloned()) else {
         return Ok(());

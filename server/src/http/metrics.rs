@@ -11,8 +11,9 @@ use crate::stats::command_stats::CommandCounter;
 /// Renders the node's statistics in the Prometheus text format. The response body is the
 /// concatenation of the returned strings.
 pub async fn write(figures: MonitoringData) -> Vec<String> {
-    let (mut out, mut info, mut steps) =
-        (Exposition::default(), InfoConverter::default(), Steps::begin());
+    let mut out = Exposition::default();
+    let mut info = InfoConverter::default();
+    let mut steps = Steps::begin();
     for line in figures.description.info.lines() {
         info.read_line(line, &mut out);
         steps.next().await;
@@ -41,7 +42,8 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
 }
 
 fn add_worker(out: &mut Exposition, number: usize, load: &WorkerLoad) {
-    let (number, stats) = (number.to_string(), &load.stats);
+    let number = number.to_string();
+    let stats = &load.stats;
     #[rustfmt::skip]
     let samples = [
         ("busy_ratio", Gauge, "Recent fraction of time spent working.", load.busy),
@@ -61,7 +63,8 @@ fn add_worker(out: &mut Exposition, number: usize, load: &WorkerLoad) {
 fn add_command(out: &mut Exposition, command: &str, counter: &CommandCounter) {
     let mut add =
         |name, help, value| out.metric(name, Counter, help).add(&[("cmd", command)], value);
-    let (seconds, rejected) = (counter.ns as f64 / 1e9, counter.rejected as f64);
+    let seconds = counter.ns as f64 / 1e9;
+    let rejected = counter.rejected as f64;
     add("redis_commands_total", "Calls.", counter.calls as f64);
     add("redis_commands_duration_seconds_total", "Total time spent in calls.", seconds);
     add("redis_commands_rejected_calls_total", "Calls rejected before execution.", rejected);
@@ -75,7 +78,8 @@ fn add_latencies(
     figures: &MonitoringData,
 ) {
     const HELP: &str = "Duration of calls, in microseconds.";
-    let (command, sum_us) = (("cmd", command), (counter.ns / 1000) as f64);
+    let command = ("cmd", command);
+    let sum_us = (counter.ns / 1000) as f64;
     let mut summary = out.metric("redis_latency_percentiles_usec", Summary, HELP);
     for percent in &figures.percentiles {
         let labels = [command, ("quantile", &percent.to_string())];
@@ -111,7 +115,9 @@ fn add_slow(out: &mut Exposition, figures: &MonitoringData) {
     }
     for (name, event) in &figures.latency.events {
         let (at_s, ms) = event.samples.back().copied().unwrap_or_default();
-        let (labels, at_s, seconds) = (&[("event_name", *name)], at_s as f64, ms as f64 / 1e3);
+        let labels = &[("event_name", *name)];
+        let at_s = at_s as f64;
+        let seconds = ms as f64 / 1e3;
         add("redis_latency_spike_last", "Time of the last spike, in Unix seconds.", labels, at_s);
         add("redis_latency_spike_duration_seconds", "Duration of the last spike.", labels, seconds);
     }

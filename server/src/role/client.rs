@@ -118,7 +118,8 @@ where
 {
     let server = role.server_mut();
 
-    let (worker, generation) = (server.handle(), server.generation(index));
+    let worker = server.handle();
+    let generation = server.generation(index);
     let future = task(Client {
         worker: Rc::clone(&worker),
         index,

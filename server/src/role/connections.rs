@@ -44,7 +44,8 @@ impl<R: Service> Server<R> {
         if let Err(error) = listen::configure_connection(file, self.settings().tcp_keepalive_s) {
             crate::verbose!("Could not set socket options: {error}");
         }
-        let (peer, local) = (listen::peer_address(file), listen::local_address(file));
+        let peer = listen::peer_address(file);
+        let local = listen::local_address(file);
         let id = self.shared().next_client.fetch_add(1, Relaxed);
         let (index, token) = self.connections_mut().reserve();
         let slot = self.sockets_mut().attach(token, stream);

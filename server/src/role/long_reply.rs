@@ -165,7 +165,8 @@ impl<R: Role> LongReply<R> {
     where
         T: Fn(&Connection<R>) -> bool,
     {
-        let (index, generation) = (self.index, self.generation);
+        let index = self.index;
+        let generation = self.generation;
         move |role| {
             role.server_mut()
                 .connection_of(index, generation)

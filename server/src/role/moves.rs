@@ -65,7 +65,8 @@ impl<R: Service> Server<R> {
             self.cancel_move(pending);
             return false;
         }
-        let (slot, is_idle) = (connection.slot(), connection.is_idle());
+        let slot = connection.slot();
+        let is_idle = connection.is_idle();
         // Repeated, because the end of a wait resumes receiving.
         self.sockets_mut().pause(slot);
         if !is_idle || self.connections().is_resumed(index) {

@@ -69,7 +69,8 @@ fn log<R: Role>(role: &mut R, kind: CommandLogKind, command: &Command, client: u
         server.command_logs_mut().name_later((kind, id), client);
         return;
     }
-    let (own, workers) = (server.id(), server.workers());
+    let own = server.id();
+    let workers = server.workers();
     for home in (0..workers).filter(|home| *home != own) {
         ask_name(role, home, client, (kind, id));
     }

@@ -80,7 +80,8 @@ impl Load {
     ) -> Load {
         // CONFIG RESETSTAT lowers the counters.
         let growth = |of: fn(&ServerStats) -> u64| of(after).saturating_sub(of(before)) as f64;
-        let (sleeps, spins) = (growth(|stats| stats.sleeps), growth(|stats| stats.spins_fruitful));
+        let sleeps = growth(|stats| stats.sleeps);
+        let spins = growth(|stats| stats.spins_fruitful);
         let busy_us = growth(|stats| stats.busy_us);
         Load {
             at_us,
@@ -168,9 +169,8 @@ impl Balancer {
         let has_failed = |gathering: &Gathering| {
             let left_behind: Option<f64> =
                 gathering.from.iter().map(|from| Some(load_of(*from)?.rate)).sum();
-            let (Some(left_behind), Some(to)) = (left_behind, load_of(gathering.to)) else {
-                return false;
-            };
+            let Some(left_behind) = left_behind else { return false };
+            let Some(to) = load_of(gathering.to) else { return false };
             to.is_saturated() && left_behind + to.rate < GATHERED_RATE_MIN * gathering.rate
         };
         if self.gatherings.extract_if(.., |gathering| has_failed(gathering)).count() > 0 {
@@ -343,7 +343,8 @@ mod tests {
 
     #[test]
     fn a_merge_that_keeps_failing_is_tried_ever_more_rarely() {
-        let (mut balancer, mut is_merged) = (Balancer::default(), false);
+        let mut balancer = Balancer::default();
+        let mut is_merged = false;
         let mut merges_s = Vec::new();
         for now_ms in (0..200_000).step_by(100) {
             let loads = if is_merged { [IDLE, SATURATED] } else { [LIGHT; 2] };

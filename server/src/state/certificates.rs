@@ -36,7 +36,8 @@ impl Certificates {
     pub fn put(&self, context: Option<Context>, reload_s: u32) {
         context.iter().for_each(warn_of_unusable);
         let mut state = lock(&self.0);
-        (state.context, state.reload_s) = (context.map(Arc::new), reload_s);
+        state.context = context.map(Arc::new);
+        state.reload_s = reload_s;
         if state.context.is_some() && reload_s > 0 && !state.is_watched {
             let watched = Arc::downgrade(&self.0);
             match blocking::spawn("ringfort-certs", move || watch(&watched)) {
@@ -84,7 +85,8 @@ fn warn_of_unusable(context: &Context) {
 }
 
 fn watch(state: &Weak<Mutex<CertificateState>>) {
-    let (mut waited_s, mut refused) = (0, None);
+    let mut waited_s = 0;
+    let mut refused = None;
     loop {
         std::thread::sleep(Duration::from_secs(1));
         let Some(state) = state.upgrade() else { return };

@@ -71,7 +71,8 @@ impl Handshakes {
             }
         }
         self.next += 1;
-        let (number, thread) = (self.next, self.next as usize % self.threads.len());
+        let number = self.next;
+        let thread = self.next as usize % self.threads.len();
         self.under_way.insert(number, PendingHandshake { thread, at_ms: now_ms });
         shared.handshakes.fetch_add(1, Relaxed);
         Ok((number, self.threads[thread].begin(number, socket, handshake)))

@@ -62,8 +62,8 @@ impl Monitors {
         };
         for (to, is_unnotified) in self.unnotified.iter_mut().enumerate() {
             if !lines.is_empty() && self.shared.workers[to].monitors.load(Relaxed) > 0 {
-                let (mut queued, excess) =
-                    (lock(&self.shared.monitor_lines[to]), &mut self.excess_bytes[to]);
+                let mut queued = lock(&self.shared.monitor_lines[to]);
+                let excess = &mut self.excess_bytes[to];
                 *excess = if queued.len() > bytes_max { *excess + lines.len() } else { 0 };
                 queued.extend_from_slice(lines);
                 self.unnotified_count += usize::from(!std::mem::replace(is_unnotified, true));

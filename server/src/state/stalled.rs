@@ -114,7 +114,8 @@ impl StalledClients {
         {
             return false;
         }
-        let (client_id, progress) = (connection.id(), sockets.send_progress(connection.slot()));
+        let client_id = connection.id();
+        let progress = sockets.send_progress(connection.slot());
         self.watched
             .take_if(|watched| (watched.client_id, watched.progress) != (client_id, progress));
         let first = WatchedSend { client_id, progress, since_ms: now_ms };

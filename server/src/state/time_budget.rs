@@ -31,7 +31,8 @@ impl TimeBudget {
     /// Starts a sampling interval that lasts from `now` until `next_sample`.
     #[inline]
     pub(crate) fn start_interval(&mut self, now: Ticks, next_sample: Ticks) {
-        (self.sampled, self.next_sample) = (now, next_sample);
+        self.sampled = now;
+        self.next_sample = next_sample;
     }
 
     /// Starts a new sampling interval, so that the next connection is not charged for the tasks and
@@ -82,7 +83,8 @@ mod tests {
     /// Runs commands of `command_ns` for the connections in `order`, repeatedly. Returns the first
     /// connection that uses up its budget, and the number of commands until then.
     fn first_over_budget(order: &[u32], command_ns: u32) -> (u32, usize) {
-        let (mut budget, mut now) = (TimeBudget::new(), Ticks::now());
+        let mut budget = TimeBudget::new();
+        let mut now = Ticks::now();
         budget.start_interval(now, now.plus_ns(INTERVAL_NS));
         let over = order.iter().cycle().zip(1..).find(|(index, _)| {
             now = now.plus_ns(command_ns);

@@ -208,7 +208,8 @@ fn bucket_of(ns: u64) -> usize {
 
 /// Returns the upper bound, in nanoseconds, of a bucket of the command latency histogram.
 fn bucket_end_ns(bucket: usize) -> u64 {
-    let (power, step) = (bucket / STEPS + 2, bucket % STEPS);
+    let power = bucket / STEPS + 2;
+    let step = bucket % STEPS;
     ((STEPS + step + 1) as u64) << (power - 2)
 }
 
@@ -227,7 +228,8 @@ mod tests {
     #[test]
     fn percentiles_come_from_the_merged_counts() {
         let spec = ringfort_commands::table::lookup(b"get").unwrap();
-        let (mut a, mut b) = (CommandStats::default(), CommandStats::default());
+        let mut a = CommandStats::default();
+        let mut b = CommandStats::default();
         for _ in 0..99 {
             a.ran(spec, 1000, false);
         }

@@ -51,7 +51,8 @@ impl Meter {
     pub(crate) fn sample(&mut self, now_us: u64, cpu_us: u64, stats: &mut ServerStats) {
         let spun_us = stats.spin_us.saturating_sub(self.spin_us);
         stats.busy_us += cpu_us.saturating_sub(self.cpu_us).saturating_sub(spun_us);
-        (self.cpu_us, self.spin_us) = (cpu_us, stats.spin_us);
+        self.cpu_us = cpu_us;
+        self.spin_us = stats.spin_us;
         let ServerStats { commands, input_bytes, output_bytes, iterations, busy_us, .. } = *stats;
         let totals = [commands, input_bytes, output_bytes, iterations, busy_us];
         if self.last_us > 0 && now_us > self.last_us {

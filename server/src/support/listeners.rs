@@ -111,7 +111,8 @@ pub fn reopen_listeners(
     let old =
         sockets.listeners().filter(|(number, file)| *number <= TLS && !listen::is_unix(*file));
     let old: Vec<_> = old.map(|(_, file)| file).collect();
-    let (mut kept, mut new) = (HashMap::new(), Listeners::default());
+    let mut kept = HashMap::new();
+    let mut new = Listeners::default();
     for (number, wanted) in
         [(PLAIN, plain), (TLS, tls)].into_iter().filter(|listener| listener.1.port != 0)
     {

@@ -160,7 +160,8 @@ impl fmt::Display for LocalTime {
             ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
         let libc::tm { tm_year, tm_mon, tm_mday, tm_hour, tm_min, tm_sec, .. } = self.0;
         let month = usize::try_from(tm_mon).ok().and_then(|month| MONTHS.get(month));
-        let (month, year) = (month.unwrap_or(&"???"), i64::from(tm_year) + 1900);
+        let month = month.unwrap_or(&"???");
+        let year = i64::from(tm_year) + 1900;
         write!(f, "{tm_mday:02} {month} {year} {tm_hour:02}:{tm_min:02}:{tm_sec:02}")
     }
 }
@@ -197,8 +198,12 @@ mod tests {
     fn check(text: &str, shown: &str) {
         // SAFETY: see `LocalTime::at`.
         let mut time: libc::tm = unsafe { std::mem::zeroed() };
-        (time.tm_mday, time.tm_mon, time.tm_year) = (5, 10, 126);
-        (time.tm_hour, time.tm_min, time.tm_sec) = (9, 8, 7);
+        time.tm_mday = 5;
+        time.tm_mon = 10;
+        time.tm_year = 126;
+        time.tm_hour = 9;
+        time.tm_min = 8;
+        time.tm_sec = 7;
         let line =
             format_line(12, 'M', LocalTime(time), 5, Level::Warning, format_args!("a {text}"));
         assert_eq!(line, format!("12:M 05 Nov 2026 09:08:07.005 # a {shown}\n"));

@@ -39,8 +39,9 @@ fn resident_pages() -> Option<u64> {
 /// The machine's memory in bytes.
 pub fn system_memory_bytes() -> u64 {
     // SAFETY: sysconf takes and returns plain numbers.
-    let (pages, page_bytes) =
-        unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    // SAFETY: as above.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     (pages.max(0) as u64) * (page_bytes.max(0) as u64)
 }
 

@@ -112,7 +112,9 @@ where
         Arc::new(ServerShared::new(workers, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let mut once = Some((OwnedFd::from(listener), first));
     let starts = (0..workers).map(|_| {
-        let (shared, settings, once) = (Arc::clone(&shared), settings.clone(), once.take());
+        let shared = Arc::clone(&shared);
+        let settings = settings.clone();
+        let once = once.take();
         let start: Start = Box::new(move |mut sockets, mailbox| {
             let (listener, first) = once.unzip();
             listener.into_iter().for_each(|socket| sockets.listen(0, socket));

@@ -100,7 +100,9 @@ pub fn opening(bytes: &[u8]) -> ConnectionPreface {
 fn method_of(head: &[u8]) -> Option<&str> {
     let line = &head[..head.iter().position(|byte| *byte == b'\n')?];
     let mut words = line.trim_ascii_end().split(|byte| *byte == b' ');
-    let (method, target, version) = (words.next()?, words.next()?, words.next()?);
+    let method = words.next()?;
+    let target = words.next()?;
+    let version = words.next()?;
     let is_version = matches!(version, b"HTTP/1.0" | b"HTTP/1.1" | b"HTTP/2.0");
     let is_request = is_version && !target.is_empty() && words.next().is_none();
     str::from_utf8(method).ok().filter(|_| is_request)

@@ -121,7 +121,8 @@ impl Epoll {
             self.polls_since_check = u8::MAX;
             return Ok(());
         };
-        (self.polls_since_check, self.checked_us) = (0, monotonic_us());
+        self.polls_since_check = 0;
+        self.checked_us = monotonic_us();
         for (source, ready) in events {
             let calls_left = match source {
                 Source::Listener(_) => ACCEPTS_MAX,

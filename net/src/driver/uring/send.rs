@@ -92,7 +92,8 @@ impl Uring {
     #[inline(always)]
     fn arm_buffer_send(&mut self, index: u32, send: BufferSend) {
         let connection = &mut self.connections[index as usize];
-        let (socket, rest) = (Fd(connection.socket().as_raw_fd()), &send.buffer[send.sent_bytes..]);
+        let socket = Fd(connection.socket().as_raw_fd());
+        let rest = &send.buffer[send.sent_bytes..];
         let bytes = rest.len().min(REPLY_BYTES_MAX) as u32;
         // Without MSG_WAITALL, so that `sent_bytes` counts each part of a long buffer.
         let entry =

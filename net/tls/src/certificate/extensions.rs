@@ -95,8 +95,8 @@ impl Extensions {
     pub fn read(input: &mut Reader) -> Result<Extensions> {
         let list = input.take_sequence(|list| {
             asn1::sequences(list, |fields| {
-                let (oid, is_critical) =
-                    (asn1::oid(fields)?, fields.take_opt_bool()?.unwrap_or(false));
+                let oid = asn1::oid(fields)?;
+                let is_critical = fields.take_opt_bool()?.unwrap_or(false);
                 Ok((oid, is_critical, asn1::required(fields, Tag::OCTET_STRING)?))
             })
         })?;

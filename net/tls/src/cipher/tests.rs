@@ -40,8 +40,8 @@ const TLS_12: usize = 3;
 fn beside_rustls(context: usize) -> (Cipher, ClientStream<Wire>) {
     let mut theirs = testing::client(&CONTEXTS[context], Wire::default());
     theirs.conn.set_buffer_limit(None);
-    let (mut ours, mut wire) =
-        (CONTEXTS[context].accept(PeerKind::Clients).unwrap(), Wire::default());
+    let mut ours = CONTEXTS[context].accept(PeerKind::Clients).unwrap();
+    let mut wire = Wire::default();
     while theirs.conn.is_handshaking() {
         let _ = theirs.conn.complete_io(&mut theirs.sock);
         for byte in sent_by(&mut theirs) {
@@ -70,7 +70,8 @@ fn pair(context: usize) -> (Cipher, Cipher) {
 /// Decrypts `bytes` in chunks of `cut` bytes. Returns the plaintext, and the end of the input if it
 /// was reached.
 fn open(cipher: &mut Cipher, mut bytes: Vec<u8>, cut: usize) -> (Vec<u8>, Option<InputEnd>) {
-    let (mut plain, mut end) = (Vec::new(), None);
+    let mut plain = Vec::new();
+    let mut end = None;
     for received in bytes.chunks_mut(cut) {
         let opened = cipher.open(received);
         plain.extend(opened.joined.iter().flat_map(|(record, range)| &record[range.clone()]));
@@ -156,8 +157,9 @@ proptest! {
     fn a_damaged_handshake_never_succeeds(context in 0..6usize, at in 5..900usize, change in 1..=255u8, to_client: bool) {
         let mut sides = [CONTEXTS[context].accept(PeerKind::Nodes).unwrap(), CONTEXTS[context].connect("a").unwrap()];
         sides.rotate_left(usize::from(to_client));
-        let [mut near, mut far] = [Wire::default(), Wire::default()];
-        let (mut passed, mut is_damaged) = (0, false);
+        let mut near = Wire::default(); let mut far = Wire::default();
+        let mut passed = 0;
+        let mut is_damaged = false;
         for _ in 0..8 {
             let Ok(progress) = sides[0].advance(&mut near) else { break };
             prop_assert!(progress != HandshakeProgress::Done || !is_damaged);

@@ -99,7 +99,8 @@ fn check_signature(
 }
 
 fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), RejectionReason> {
-    let (certificate, extensions) = (path[depth], &path[depth].extensions);
+    let certificate = path[depth];
+    let extensions = &path[depth].extensions;
     if let Some(oid) = &extensions.defect {
         return Err(RejectionReason::MalformedExtension(oid.clone()));
     }

@@ -22,8 +22,8 @@ fn verdicts(directory: &CertificateDirectory, peer: &Context, also_trusted: &str
         &(directory.text("ca.crt") + &directory.text(&format!("{also_trusted}.crt"))),
     );
     let [old, new] = ["TLSv1.2", "TLSv1.3"].map(|version| {
-        let (authorities_file, protocols) =
-            (Some(directory.path("trusted").into()), version.to_owned());
+        let authorities_file = Some(directory.path("trusted").into());
+        let protocols = version.to_owned();
         let judge = TlsOptions { authorities_file, protocols, ..directory.options("node") };
         let judge = Context::load(judge).unwrap();
         [(peer, &judge), (&judge, peer)].map(|(client, server)| {
@@ -157,7 +157,8 @@ fn nodes_need_certificates_even_if_clients_do_not() {
     let directory = CertificateDirectory::create();
     directory.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
     let node = TlsOptions { client_auth: ClientAuth::NotAsked, ..directory.options("node") };
-    let (node, stranger) = (Context::load(node).unwrap(), directory.context("stranger"));
+    let node = Context::load(node).unwrap();
+    let stranger = directory.context("stranger");
     assert!(perform_handshake(&stranger, &node, PeerKind::Clients).unwrap()[1].peer.is_none());
     assert!(perform_handshake(&stranger, &node, PeerKind::Nodes).is_err());
 }

@@ -103,7 +103,8 @@ impl<R: Peers> Connection<R> {
 
     /// Ends the wait for a task.
     pub(crate) fn end_task(&mut self) {
-        (self.wait, self.follows_task) = (Wait::None, !self.input.is_empty());
+        self.wait = Wait::None;
+        self.follows_task = !self.input.is_empty();
     }
 
     /// Returns whether the next command is the first that has waited behind a task.

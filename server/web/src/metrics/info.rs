@@ -148,7 +148,8 @@ mod tests {
     use super::*;
 
     fn check(text: &str, expected: &[&str]) {
-        let (mut info, mut out) = (InfoConverter::default(), Exposition::default());
+        let mut info = InfoConverter::default();
+        let mut out = Exposition::default();
         text.lines().for_each(|line| info.read_line(line, &mut out));
         let text = out.into_parts().concat();
         assert_eq!(

@@ -101,7 +101,8 @@ pub fn of_field(field: &str) -> Option<MetricName> {
 }
 
 fn irregular(field: &str) -> Option<(&'static str, MetricKind, f64)> {
-    let (gauge, counter) = (|name| (name, Gauge, 1.0), |name| (name, Counter, 1.0));
+    let gauge = |name| (name, Gauge, 1.0);
+    let counter = |name| (name, Counter, 1.0);
     Some(match field {
         "aof_current_rewrite_time_sec" => gauge("redis_aof_current_rewrite_duration_sec"),
         "aof_last_rewrite_time_sec" => gauge("redis_aof_last_rewrite_duration_sec"),
