@@ -76,7 +76,10 @@ impl Drivers {
         };
         self.all_have_tried.wait();
         tried.map_err(io::Error::other)?;
-        match ring.filter(|_| self.uses_io_uring()) {
+        if !self.uses_io_uring() {
+            ring = None;
+        }
+        match ring {
             Some(ring) => Ok(Box::new(ring)),
             None => Ok(Box::new(Epoll::new(options)?)),
         }

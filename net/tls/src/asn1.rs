@@ -162,8 +162,11 @@ fn parse_time_s(tag: Tag, text: &[u8]) -> Option<u64> {
 pub(crate) fn dotted(content: &[u8]) -> Option<String> {
     content.last().filter(|last| **last < 0x80)?;
     let mut arcs = content.split_inclusive(|byte| *byte < 0x80).map(|digits| {
+        if digits[0] == 0x80 {
+            return None;
+        }
         let add = |sum: u128, digit: &u8| Some(sum.checked_mul(128)? | u128::from(digit & 127));
-        digits.iter().try_fold(0, add).filter(|_| digits[0] != 0x80)
+        digits.iter().try_fold(0, add)
     });
     let first = arcs.next()??;
     let root = (first / 40).min(2);

@@ -105,7 +105,10 @@ impl Certificate {
         let mut certificate = Certificate::parse(der.into())?;
         if !settings.is_empty() {
             let parsed = asn1::parse(settings, |input| input.take_sequence(TrustSettings::read));
-            certificate.trust_settings = parsed.filter(|_| asn1::is_one_value(settings))?;
+            certificate.trust_settings = parsed?;
+            if !asn1::is_one_value(settings) {
+                return None;
+            }
         }
         Some(certificate)
     }

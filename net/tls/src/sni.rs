@@ -93,7 +93,8 @@ fn find_invalid_name(message: &[u8]) -> Option<usize> {
 /// section 3.
 fn only_host_name(mut extension: &[u8]) -> Option<&[u8]> {
     let mut entry = take_vector(&mut extension, 2)?.strip_prefix(&[0])?;
-    take_vector(&mut entry, 2).filter(|_| entry.is_empty() && extension.is_empty())
+    let name = take_vector(&mut entry, 2)?;
+    if entry.is_empty() && extension.is_empty() { Some(name) } else { None }
 }
 
 fn take_vector<'a>(input: &mut &'a [u8], length_bytes: usize) -> Option<&'a [u8]> {

@@ -174,7 +174,10 @@ impl Condition {
             Condition::Address(address) => connection.peer().as_bytes() == address,
             Condition::LocalAddress(address) => connection.local().as_bytes() == address,
             Condition::Ip(ip) => {
-                let host = connection.peer().rsplit_once(':').filter(|_| !connection.is_unix());
+                if connection.is_unix() {
+                    return false;
+                }
+                let host = connection.peer().rsplit_once(':');
                 host.is_some_and(|(host, _)| host.trim_matches(['[', ']']).as_bytes() == ip)
             }
             Condition::User(name) => session.user().is_some_and(|user| user.name() == name),

@@ -78,10 +78,10 @@ impl<R: Peers> Connection<R> {
     fn take_notices(&mut self) {
         // Leave a closing connection's invalidations in its inbox, so that clients that redirect to
         // it learn of their loss.
-        let Some(inbox) = self.inbox().filter(|_| !self.is_closing() && !self.is_mid_reply())
-        else {
+        if self.is_closing() || self.is_mid_reply() {
             return;
-        };
+        }
+        let Some(inbox) = self.inbox() else { return };
         let mut notices =
             if self.wait() == Wait::Task { inbox.take_due() } else { inbox.take_all() };
         // A replica would mistake invalidations for part of its stream.
@@ -114,8 +114,8 @@ impl<R: Peers> Connection<R> {
             Protocol::Resp3 => self.reply_buffer().extend(messages),
         }
         let end = self.waiting_output_bytes();
-        if let Some(invalidations) =
-            self.invalidations_mut().as_mut().filter(|_| end > waiting_bytes)
+        if end > waiting_bytes
+            && let Some(invalidations) = self.invalidations_mut()
         {
             invalidations.collapsed_at = is_too_slow.then_some(end);
             invalidations.is_waiting = true;

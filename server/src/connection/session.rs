@@ -198,7 +198,7 @@ impl Session {
 
     /// Returns the queued commands if `spec` is EXEC, and otherwise none.
     pub fn queued_for(&self, spec: &Spec) -> impl Iterator<Item = Command<'_>> + Clone + use<'_> {
-        let transaction = self.transaction.as_ref().filter(|_| spec.is_exec());
+        let transaction = if spec.is_exec() { self.transaction.as_ref() } else { None };
         transaction.map_or(&[][..], |transaction| &transaction.queued).iter().map(OwnedCommand::get)
     }
 

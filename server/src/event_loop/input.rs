@@ -282,7 +282,8 @@ fn run_input<R: Role, S: CommandSource<R>>(
         let (span, parsed) = connection.parser_mut().parse(rest, &limits, max, batch);
         prepared.clear();
         role.prepare(connection.session(), batch, rest, prepared);
-        if let Some(renames) = role.server().settings().renames.as_ref().filter(|_| !S::IS_TRUSTED)
+        if !S::IS_TRUSTED
+            && let Some(renames) = &role.server().settings().renames
         {
             renamed::hide::<R>(renames, prepared);
         }

@@ -68,7 +68,9 @@ pub(super) fn log_in<R: Role>(
         let name = if user.is_empty() { DEFAULT_NAME } else { user };
         let user = server.authenticate(connection, b"HTTP", name, password);
         connection.session_mut().authenticated = user.is_some();
-        user.into_iter().for_each(|user| connection.session_mut().set_user(user));
+        if let Some(user) = user {
+            connection.session_mut().set_user(user);
+        }
     }
     if !connection.session().authenticated {
         return Err(Refusal::new(Status::Unauthorized, "Log in with a user name and password."));

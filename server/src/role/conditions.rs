@@ -55,7 +55,9 @@ async fn wait<R: Scheduler>(
                 return true;
             }
             let (call, answer) = role.calls().expect();
-            deadline_us.into_iter().for_each(|at_us| role.calls().limit(call, at_us));
+            if let Some(at_us) = deadline_us {
+                role.calls().limit(call, at_us);
+            }
             role.add_condition(call, Rc::clone(&holds));
             answer
         };

@@ -350,7 +350,9 @@ mod tests {
             let loads = if is_merged { [IDLE, SATURATED] } else { [LIGHT; 2] };
             if !plan(&mut balancer, now_ms, &loads).is_empty() {
                 is_merged = !is_merged;
-                merges_s.extend(is_merged.then_some(now_ms / 1000));
+                if is_merged {
+                    merges_s.push(now_ms / 1000);
+                }
             }
         }
         assert_eq!(merges_s, [0, 1, 3, 7, 15, 31, 63, 127, 191]);

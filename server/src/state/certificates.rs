@@ -34,7 +34,9 @@ impl Certificates {
     /// Sets the TLS context for new connections; with `None`, those that need TLS fail. Its files
     /// are checked for changes every `reload_s` seconds, unless that is 0.
     pub fn put(&self, context: Option<Context>, reload_s: u32) {
-        context.iter().for_each(warn_of_unusable);
+        if let Some(context) = &context {
+            warn_of_unusable(context);
+        }
         let mut state = lock(&self.0);
         state.context = context.map(Arc::new);
         state.reload_s = reload_s;

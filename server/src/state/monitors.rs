@@ -86,6 +86,10 @@ impl Monitors {
 
     /// Returns whether worker `to` cannot keep up. The caller must then drop its lines.
     pub(crate) fn take_overflow(&mut self, to: usize) -> bool {
-        self.excess_bytes[to] > EXCESS_BYTES_MAX && std::mem::take(&mut self.excess_bytes[to]) > 0
+        let has_overflowed = self.excess_bytes[to] > EXCESS_BYTES_MAX;
+        if has_overflowed {
+            self.excess_bytes[to] = 0;
+        }
+        has_overflowed
     }
 }

@@ -55,7 +55,9 @@ impl Transit {
         if state.blocks > 0 {
             return Err(Blocked);
         }
-        Ok(detach().map(|arrival| state.arrivals[to].push(arrival)).is_some())
+        let Some(arrival) = detach() else { return Ok(false) };
+        state.arrivals[to].push(arrival);
+        Ok(true)
     }
 
     pub(crate) fn take_arrivals(&self, worker: usize) -> Vec<Arrival> {

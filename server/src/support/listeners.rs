@@ -51,9 +51,12 @@ pub struct CannotListen;
 /// Opens a listening socket for each address in `wanted`, skipping optional ones that are
 /// unavailable. Opens none for port 0. Fails if a required address fails, or if all are skipped.
 pub fn open(wanted: &Listen) -> Result<Vec<OwnedFd>, CannotListen> {
+    if wanted.port == 0 {
+        return Ok(Vec::new());
+    }
     let open = |host: &Host| listen_when_free(&host.name, wanted.port, wanted.backlog);
-    let opened = opened(wanted.hosts.iter().filter(|_| wanted.port != 0), open)?;
-    let is_missing = opened.is_empty() && wanted.port != 0 && !wanted.hosts.is_empty();
+    let opened = opened(wanted.hosts.iter(), open)?;
+    let is_missing = opened.is_empty() && !wanted.hosts.is_empty();
     if is_missing { Err(CannotListen) } else { Ok(opened) }
 }
 
@@ -113,14 +116,17 @@ pub fn reopen_listeners(
     let old: Vec<_> = old.map(|(_, file)| file).collect();
     let mut kept = HashMap::new();
     let mut new = Listeners::default();
-    for (number, wanted) in
-        [(PLAIN, plain), (TLS, tls)].into_iter().filter(|listener| listener.1.port != 0)
-    {
+    for (number, wanted) in [(PLAIN, plain), (TLS, tls)] {
+        if wanted.port == 0 {
+            continue;
+        }
         let kept_before = kept.len();
         let missing = wanted.hosts.iter().filter(|host| {
             let name = listen::listening_address(&host.name, wanted.port);
             let same = old.iter().find(|file| name == Some(listen::local_address(**file)));
-            kept.extend(same.map(|file| (*file, number)));
+            if let Some(file) = same {
+                kept.insert(*file, number);
+            }
             same.is_none()
         });
         let opened = opened(missing, |host| {

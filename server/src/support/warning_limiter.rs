@@ -20,7 +20,9 @@ impl WarningLimiter {
         }
         let is_news =
             self.told.len() < WARNINGS_MAX && !self.told.iter().any(|told| told == reason);
-        self.told.extend(is_news.then(|| reason.to_owned()));
+        if is_news {
+            self.told.push(reason.to_owned());
+        }
         is_news
     }
 }

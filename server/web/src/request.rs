@@ -105,7 +105,7 @@ fn method_of(head: &[u8]) -> Option<&str> {
     let version = words.next()?;
     let is_version = matches!(version, b"HTTP/1.0" | b"HTTP/1.1" | b"HTTP/2.0");
     let is_request = is_version && !target.is_empty() && words.next().is_none();
-    str::from_utf8(method).ok().filter(|_| is_request)
+    if is_request { str::from_utf8(method).ok() } else { None }
 }
 
 fn malformed(text: impl Into<String>) -> Refusal {

@@ -126,7 +126,9 @@ impl Poller {
                 (CONNECTION, index) => Source::Connection(index),
                 (LISTENER, index) => Source::Listener(index),
                 (kind, _) => {
-                    armed_us.take_if(|_| kind == TIMER);
+                    if kind == TIMER {
+                        *armed_us = None;
+                    }
                     return None;
                 }
             };

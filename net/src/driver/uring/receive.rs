@@ -171,6 +171,9 @@ impl Uring {
         if !more && connection.wanted {
             self.rearm.push(index, connection);
         }
-        buffer.filter(|_| result > 0).map(|buffer| Completion::Received { index, buffer })
+        if result <= 0 {
+            return None;
+        }
+        buffer.map(|buffer| Completion::Received { index, buffer })
     }
 }

@@ -71,8 +71,9 @@ impl Name {
     /// a value that is not an IA5String.
     pub fn email_addresses(&self) -> impl Iterator<Item = Option<&str>> {
         let addresses = self.attributes.iter().filter(|attribute| attribute.oid == EMAIL_ADDRESS);
-        addresses
-            .map(|attribute| attribute.text.as_deref().filter(|_| attribute.tag == Tag::IA5_STRING))
+        addresses.map(|attribute| {
+            if attribute.tag == Tag::IA5_STRING { attribute.text.as_deref() } else { None }
+        })
     }
 
     /// Returns the name's hash as `openssl x509 -hash` prints it.
@@ -115,9 +116,11 @@ impl Attribute {
             Tag::BIT_STRING | Tag::SEQUENCE => None,
             _ => Some(decode(tag, &content).ok_or_else(malformed)?),
         };
-        let value = match text.as_ref().filter(|_| tag != Tag::NUMERIC_STRING) {
-            Some(text) => asn1::encode(Tag::UTF8_STRING, normalize(text).as_bytes()),
-            None => asn1::encode(tag, &content),
+        let value = match &text {
+            Some(text) if tag != Tag::NUMERIC_STRING => {
+                asn1::encode(Tag::UTF8_STRING, normalize(text).as_bytes())
+            }
+            _ => asn1::encode(tag, &content),
         };
         let canonical =
             asn1::encode(Tag::SEQUENCE, &[asn1::encode(Tag::OID, &oid), value].concat());
@@ -136,7 +139,7 @@ fn decode(tag: Tag, content: &[u8]) -> Option<String> {
     };
     let characters = content.chunks(width).map(|bytes| {
         let code = bytes.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
-        char::from_u32(code).filter(|_| bytes.len() == width)
+        if bytes.len() == width { char::from_u32(code) } else { None }
     });
     characters.collect()
 }

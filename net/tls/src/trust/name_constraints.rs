@@ -42,13 +42,17 @@ fn names_of(certificate: &Certificate, is_leaf: bool) -> Option<Vec<GeneralName>
     if is_leaf && !names.iter().any(|name| matches!(name, GeneralName::Dns(_))) {
         for name in subject.common_names() {
             let name = Some(name?.trim_end_matches('\0')).filter(|name| !name.contains('\0'))?;
-            names.extend(looks_like_dns_name(name).then(|| GeneralName::Dns(name.into())));
+            if looks_like_dns_name(name) {
+                names.push(GeneralName::Dns(name.into()));
+            }
         }
     }
     for address in subject.email_addresses() {
         names.push(GeneralName::Email(address?.into()));
     }
-    names.extend((!subject.is_empty()).then(|| GeneralName::Directory(subject.clone())));
+    if !subject.is_empty() {
+        names.push(GeneralName::Directory(subject.clone()));
+    }
     Some(names)
 }
 
@@ -72,8 +76,10 @@ fn allows_all(constraints: &NameConstraints, names: &[GeneralName]) -> Option<bo
     for name in names {
         let [permitted, excluded] = lists.map(|subtrees| {
             let relevant = subtrees.iter().filter(|subtree| applies_to(&subtree.base, name));
-            let matches = relevant
-                .map(|subtree| contains(&subtree.base, name).filter(|_| !subtree.has_bounds));
+            let matches =
+                relevant.map(
+                    |subtree| if subtree.has_bounds { None } else { contains(&subtree.base, name) },
+                );
             matches.collect::<Option<Vec<bool>>>()
         });
         let permitted = permitted?;
@@ -101,7 +107,10 @@ fn contains(base: &GeneralName, name: &GeneralName) -> Option<bool> {
             base.is_empty() || labels.is_empty() || base[0] == b'.' || labels.ends_with(b".")
         })),
         (Email(base), Email(name)) => {
-            let (local, host) = split_address(name).filter(|_| !name.contains(&0))?;
+            let (local, host) = split_address(name)?;
+            if name.contains(&0) {
+                return None;
+            }
             Some(match split_address(base) {
                 Some((wanted, base)) => {
                     (wanted.is_empty() || wanted == local) && host.eq_ignore_ascii_case(base)

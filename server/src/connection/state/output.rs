@@ -236,7 +236,8 @@ impl<R: Peers> Connection<R> {
 
     /// Records whether the output is over the soft limit now, and returns for how long it has been.
     pub(crate) fn time_over_soft_limit_ms(&mut self, is_over: bool, now_ms: u64) -> u64 {
-        if !(std::mem::replace(&mut self.is_over_soft_limit, is_over) && is_over) {
+        let was_over = std::mem::replace(&mut self.is_over_soft_limit, is_over);
+        if !(was_over && is_over) {
             self.over_soft_limit_since_ms = now_ms;
         }
         now_ms - self.over_soft_limit_since_ms
