@@ -27,7 +27,7 @@ impl<R: Role> Server<R> {
         let line = connection.map(|connection| connection.describe(self.now())).unwrap_or_default();
         let now_ms = self.now().wall_ms;
         let entries_max = self.settings().acl_log_max;
-        lock(&self.shared().refusals).add(&refusal, (id, &line), now_ms, entries_max);
+        lock(&self.shared().refusals).add(&refusal, id, &line, now_ms, entries_max);
     }
 
     /// Fills in the client description of ACL LOG entries recorded while this connection was

@@ -56,7 +56,8 @@ pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8
         Some(ids) => {
             for id in ids {
                 if let Ok(place) = lines.binary_search_by_key(id, |(id, _)| *id) {
-                    add(&lines[place].1);
+                    let (_, line) = &lines[place];
+                    add(line);
                 }
             }
         }

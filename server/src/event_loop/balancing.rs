@@ -12,6 +12,8 @@ use crate::support::mutex::lock;
 
 /// The most clients that one order moves, which bounds the delay for the others.
 const MOVED_CLIENTS_MAX: usize = 256;
+/// The multiplier of Fibonacci hashing, which scatters consecutive client IDs.
+const SHUFFLE_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[derive(Debug, Default)]
 pub(crate) struct Balancing {
@@ -77,7 +79,7 @@ fn move_clients<R: Role>(server: &mut Server<R>, order: &Order, active_since_ms:
     // The cost of a client is unknown. If two demanding ones move together, a different choice
     // separates them the next time.
     let salt = server.now().mono_us;
-    clients.cold_sort_by_key(|(_, id)| (id ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    clients.cold_sort_by_key(|(_, id)| (id ^ salt).wrapping_mul(SHUFFLE_MULTIPLIER));
     let counts = client_counts(shares, clients.len());
     let targets = shares.iter().zip(counts).flat_map(|((to, _), n)| std::iter::repeat_n(*to, n));
     clients.into_iter().zip(targets).for_each(|((index, _), to)| server.begin_move(index, to));

@@ -31,6 +31,8 @@ pub struct ProcessInfo<'a> {
 
 /// Appends the fields of INFO's `server` section that all roles share, without its title.
 pub fn write_process(text: &mut String, about: &ProcessInfo) {
+    /// Redis's LRU clock has 24 bits.
+    const LRU_CLOCK_MASK: i64 = 0xff_ffff;
     let wall_ms = ringfort_net::clock::wall_clock_ms();
     let uptime_s = (wall_ms - about.shared.started_ms) / 1000;
     let file = about.file.map(|path| path.display().to_string());
@@ -55,7 +57,7 @@ pub fn write_process(text: &mut String, about: &ProcessInfo) {
         "uptime_in_days": uptime_s / 86_400,
         "hz": about.hz,
         "configured_hz": about.hz,
-        "lru_clock": (wall_ms / 1000) & 0xff_ffff,
+        "lru_clock": (wall_ms / 1000) & LRU_CLOCK_MASK,
         "executable": process::executable(),
         "config_file": file.unwrap_or_default(),
         "io_threads_active": u8::from(about.has_several_workers),

@@ -38,6 +38,8 @@ const REQUESTS_MAX: usize = 32;
 /// The bytes of an HTTP response sent per event loop iteration, because the kernel copies them on
 /// the worker's CPU time.
 const ITERATION_BYTES: usize = 16 << 10;
+/// The length to which a `Host` header is cut in the log. It fits any DNS name with a port.
+const LOGGED_HOST_CHARS_MAX: usize = 260;
 
 /// Handles an HTTP request in the input of a connection that has run no command. Returns the number
 /// of bytes consumed, which is 0 while the headers are incomplete, or `None` if the input is not
@@ -104,7 +106,8 @@ fn log_if_forbidden<R: Role>(
         return;
     }
     // The client chooses this text, so it is shortened and escaped.
-    let host: String = request.host().unwrap_or_default().chars().take(260).collect();
+    let host: String =
+        request.host().unwrap_or_default().chars().take(LOGGED_HOST_CHARS_MAX).collect();
     let reason = format!("(Host: {host:?}): {}", refusal.text());
     let line = format!("HTTP request from {} refused with 403 {reason}", connection.peer());
     if lock(&server.shared().requests.forbidden).is_news(&reason, server.now().mono_ms()) {
@@ -186,9 +189,10 @@ async fn send<R: Role>(client: &Client<R>, method: Method, media: MediaType, par
 /// minute, so that it cannot fill the disk.
 #[cold]
 pub(crate) fn note_cross_protocol_request() {
+    const INTERVAL_S: i64 = 60;
     static LOGGED_AT_S: AtomicI64 = AtomicI64::new(0);
     let now_s = ringfort_net::clock::wall_clock_us() / 1_000_000;
-    if now_s - LOGGED_AT_S.load(Relaxed) >= 60 {
+    if now_s - LOGGED_AT_S.load(Relaxed) >= INTERVAL_S {
         LOGGED_AT_S.store(now_s, Relaxed);
         crate::warning!(
             "Closed a connection that sent POST or Host: as a command. A web page may be \

@@ -69,14 +69,26 @@ bitflags::bitflags! {
     }
 }
 
+/// The effect of one cause.
+#[derive(Clone, Copy)]
+struct Rule {
+    cause: Cause,
+    forbidden: Actions,
+    /// The `paused_reason` in INFO. Empty if INFO does not report the cause.
+    paused_reason: &'static [&'static str],
+}
+
 macro_rules! causes {
     ($($(#[$doc:meta])* $cause:ident => [$($action:ident),*] $(as $reason:literal)?;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Cause { $($(#[$doc])* $cause),* }
 
-        /// Each cause with its forbidden actions, and its `paused_reason` in INFO if it has one.
-        const TABLE: &[(Cause, Actions, &[&str])] =
-            &[$((Cause::$cause, Actions::empty()$(.union(Actions::$action))*, &[$($reason)?])),*];
+        /// The rule of each cause, indexed by the cause.
+        const TABLE: &[Rule] = &[$(Rule {
+            cause: Cause::$cause,
+            forbidden: Actions::empty()$(.union(Actions::$action))*,
+            paused_reason: &[$($reason)?],
+        }),*];
     };
 }
 
@@ -180,7 +192,7 @@ impl Causes {
         let mut bits = 0;
         let mut index = 0;
         while index < TABLE.len() {
-            bits |= (!actions.contains(TABLE[index].1) as u64) << index;
+            bits |= (!actions.contains(TABLE[index].forbidden) as u64) << index;
             index += 1;
         }
         Causes(bits)
@@ -206,7 +218,7 @@ impl Causes {
     pub fn forbidding(self, actions: Actions) -> Option<Cause> {
         let mut rest = self.0;
         while rest != 0 {
-            let (cause, forbidden, _) = TABLE[rest.trailing_zeros() as usize];
+            let Rule { cause, forbidden, .. } = TABLE[rest.trailing_zeros() as usize];
             if forbidden.intersects(actions) {
                 return Some(cause);
             }
@@ -225,13 +237,19 @@ impl Causes {
 /// through before the final save.
 #[derive(Debug, Default)]
 pub struct Holds {
-    /// Each hold's cause, and its end in monotonic milliseconds.
-    active: Vec<(Cause, u64)>,
+    active: Vec<Hold>,
     causes: Causes,
     /// What clients may not do. Cached, because every command checks it.
     paused: Actions,
     /// Makes the paused connections repeat their commands.
     pub(crate) changed: Signal,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    cause: Cause,
+    /// When the hold ends, in monotonic milliseconds.
+    end_ms: u64,
 }
 
 impl Holds {
@@ -255,16 +273,19 @@ impl Holds {
             }
             _ => active == cause,
         };
-        match self.active.iter_mut().find(|hold| extends(hold.0)) {
-            Some(hold) => *hold = (cause.max(hold.0), until_ms.max(hold.1)),
-            None => self.active.push((cause, until_ms)),
+        match self.active.iter_mut().find(|hold| extends(hold.cause)) {
+            Some(hold) => {
+                hold.cause = cause.max(hold.cause);
+                hold.end_ms = until_ms.max(hold.end_ms);
+            }
+            None => self.active.push(Hold { cause, end_ms: until_ms }),
         }
         self.summarize();
     }
 
     /// Ends the first hold that `is_over` accepts by its cause and end. Returns whether there was one.
     pub(crate) fn end(&mut self, is_over: impl Fn(Cause, u64) -> bool) -> bool {
-        let found = self.active.iter().position(|&(cause, end_ms)| is_over(cause, end_ms));
+        let found = self.active.iter().position(|hold| is_over(hold.cause, hold.end_ms));
         let Some(index) = found else { return false };
         self.active.remove(index);
         self.summarize();
@@ -274,19 +295,19 @@ impl Holds {
     fn summarize(&mut self) {
         self.causes = Causes::default();
         self.paused = Actions::empty();
-        for &(cause, _) in &self.active {
+        for &Hold { cause, .. } in &self.active {
             self.causes.set(cause, true);
-            self.paused |= TABLE[cause as usize].1 & Actions::OF_CLIENTS;
+            self.paused |= TABLE[cause as usize].forbidden & Actions::OF_CLIENTS;
         }
     }
 
     /// Describes the strictest pause for INFO: whether it includes reads, its remaining milliseconds
     /// and its reason. Among equally strict ones, it is the one that ends last.
     pub(crate) fn strictest(&self, now_ms: u64) -> Option<(bool, u64, &'static str)> {
-        let pauses = self.active.iter().filter(|hold| now_ms < hold.1);
-        let described = pauses.filter_map(|&(cause, end_ms)| {
-            let (_, forbidden, reason) = TABLE[cause as usize];
-            Some((forbidden.contains(Actions::READ), end_ms - now_ms, *reason.first()?))
+        let pauses = self.active.iter().filter(|hold| now_ms < hold.end_ms);
+        let described = pauses.filter_map(|&Hold { cause, end_ms }| {
+            let Rule { forbidden, paused_reason, .. } = TABLE[cause as usize];
+            Some((forbidden.contains(Actions::READ), end_ms - now_ms, *paused_reason.first()?))
         });
         described.max()
     }
@@ -335,7 +356,7 @@ mod tests {
     /// A task that is about to write asks only about this action.
     #[test]
     fn every_pause_forbids_changes() {
-        for (cause, forbidden, _) in &TABLE[Cause::ClientPause as usize..] {
+        for Rule { cause, forbidden, .. } in &TABLE[Cause::ClientPause as usize..] {
             let pauses = forbidden.intersects(Actions::OF_CLIENTS);
             assert_eq!(forbidden.contains(Actions::CHANGE), pauses, "{cause:?}");
         }

@@ -11,6 +11,7 @@ use crate::support::mutex::lock;
 /// less, because the lines count against it. One long command can cause that, so its monitors are
 /// disconnected only once another worker has added [`EXCESS_BYTES_MAX`] more.
 const LINES_BYTES_MAX: usize = 64 << 20;
+const MAXMEMORY_DIVISOR: usize = 32;
 const EXCESS_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Monitors {
@@ -58,7 +59,7 @@ impl Monitors {
     pub(crate) fn queue(&mut self, lines: &[u8], maxmemory_bytes: u64) {
         let bytes_max = match maxmemory_bytes {
             0 => LINES_BYTES_MAX,
-            bytes => LINES_BYTES_MAX.min(bytes as usize / 32),
+            bytes => LINES_BYTES_MAX.min(bytes as usize / MAXMEMORY_DIVISOR),
         };
         for (to, is_unnotified) in self.unnotified.iter_mut().enumerate() {
             if !lines.is_empty() && self.shared.workers[to].monitors.load(Relaxed) > 0 {

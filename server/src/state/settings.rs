@@ -180,7 +180,10 @@ impl Settings {
     /// Returns the size of the parts in which a long reply is sent. It is small with a small
     /// threshold, so that tests reach that path with little data.
     pub fn reply_part_bytes(&self) -> usize {
-        (self.long_command_ns / 4).clamp(1 << 10, 256 << 10)
+        const BYTES_MIN: usize = 1 << 10;
+        const BYTES_MAX: usize = 256 << 10;
+        const NS_PER_BYTE: usize = 4;
+        (self.long_command_ns / NS_PER_BYTE).clamp(BYTES_MIN, BYTES_MAX)
     }
 
     #[inline]

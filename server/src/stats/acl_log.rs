@@ -85,7 +85,8 @@ struct Entry {
     created_ms: i64,
     updated_ms: i64,
     /// The ID and CLIENT LIST line of the client that was last denied for this ACL LOG entry.
-    client: (u64, String),
+    client_id: u64,
+    client_line: String,
 }
 
 impl Log {
@@ -104,7 +105,7 @@ impl Log {
                 reply.field(name).bulk(value);
             }
             reply.field("age-seconds").double((now_ms - entry.updated_ms).max(0) as f64 / 1000.0);
-            reply.field("client-info").text(&entry.client.1);
+            reply.field("client-info").text(&entry.client_line);
             reply.field("entry-id").int(entry.id);
             reply.field("timestamp-created").int(entry.created_ms);
             reply.field("timestamp-last-updated").int(entry.updated_ms);
@@ -113,31 +114,48 @@ impl Log {
 
     /// Fills in the description of `client` in the entries that lack it.
     pub(crate) fn describe_client(&mut self, client: u64, line: &str) {
-        let unnamed =
-            self.entries.iter_mut().filter(|entry| entry.client == (client, String::new()));
-        unnamed.for_each(|entry| entry.client.1 = line.chars().take(NAME_BYTES_MAX).collect());
+        for entry in &mut self.entries {
+            if entry.client_id == client && entry.client_line.is_empty() {
+                entry.client_line = line.chars().take(NAME_BYTES_MAX).collect();
+            }
+        }
     }
 
     /// Records a denial of the client with this ID and CLIENT LIST line, which may be empty.
     pub(crate) fn add(
         &mut self,
         refusal: &Refusal,
-        (id, line): (u64, &str),
+        client_id: u64,
+        line: &str,
         now_ms: i64,
         entries_max: usize,
     ) {
-        let client = (id, line.chars().take(NAME_BYTES_MAX).collect());
+        let client_line = line.chars().take(NAME_BYTES_MAX).collect();
         let Refusal { denied, context, object, user } = *refusal;
         let what = [denied.word().as_bytes(), context.word().as_bytes(), object, user];
         let what = what.map(|text| text[..text.len().min(NAME_BYTES_MAX)].to_vec());
         let is_same = |entry: &Entry| entry.what == what && now_ms - entry.updated_ms <= RECENT_MS;
         let known = self.entries.iter().take(RECENT_ENTRIES).position(is_same);
         let entry = match known.and_then(|at| self.entries.remove(at)) {
-            Some(known) => Entry { count: known.count + 1, updated_ms: now_ms, client, ..known },
+            Some(known) => Entry {
+                count: known.count + 1,
+                updated_ms: now_ms,
+                client_id,
+                client_line,
+                ..known
+            },
             None => {
                 let id = self.next_id;
                 self.next_id += 1;
-                Entry { what, id, count: 1, created_ms: now_ms, updated_ms: now_ms, client }
+                Entry {
+                    what,
+                    id,
+                    count: 1,
+                    created_ms: now_ms,
+                    updated_ms: now_ms,
+                    client_id,
+                    client_line,
+                }
             }
         };
         self.entries.push_front(entry);

@@ -190,7 +190,7 @@ impl CommandCounter {
             seen += count;
             let us = (bucket_end_ns(bucket).div_ceil(1000)).max(1).next_power_of_two();
             match result.last_mut() {
-                Some(last) if last.0 == us => last.1 = seen,
+                Some((last_us, calls)) if *last_us == us => *calls = seen,
                 _ => result.push((us, seen)),
             }
         }
