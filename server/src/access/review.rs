@@ -57,7 +57,7 @@ pub(super) fn has_forbidden_feed<R: Role>(role: &R, connection: &Connection<R>) 
     if session.restricted_user().is_none() {
         return false;
     }
-    let hears_too_much = |kind| {
+    let has_forbidden_subscription = |kind| {
         let names = role.subscribers().map(|all| all.names_of(connection.subscriber(), kind));
         names.iter().flatten().any(|name| !may_listen(session, kind, name))
     };
@@ -65,7 +65,7 @@ pub(super) fn has_forbidden_feed<R: Role>(role: &R, connection: &Connection<R>) 
         || connection.kind().is_replica() && !may_run(session, connection.synced_by())
         || [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::ShardChannel]
             .into_iter()
-            .any(hears_too_much)
+            .any(has_forbidden_subscription)
 }
 
 pub(crate) fn may_listen(session: &Session, kind: SubscriptionKind, name: &[u8]) -> bool {

@@ -16,12 +16,12 @@ pub struct InputBuffer {
     /// The number of already processed bytes at the front of the input buffer. They are removed
     /// once they exceed half the buffer, so that moving the rest takes amortized constant time. A
     /// client that does not read its replies may have a long pipeline here.
-    ran: usize,
+    consumed: usize,
 }
 
 impl InputBuffer {
     pub fn new(buffer: Vec<u8>) -> InputBuffer {
-        InputBuffer { bytes: buffer, ran: 0 }
+        InputBuffer { bytes: buffer, consumed: 0 }
     }
 
     pub fn keep(&mut self, data: &[u8]) {
@@ -36,8 +36,8 @@ impl InputBuffer {
     /// the final size, because the last doublings would hold 1.5 times the argument while copying.
     pub fn reserve_for(&mut self, expected: usize, bytes: usize, previous: usize) {
         let len = self.len() + bytes;
-        if self.ran + len > self.bytes.capacity() {
-            self.bytes.drain(..std::mem::take(&mut self.ran));
+        if self.consumed + len > self.bytes.capacity() {
+            self.bytes.drain(..std::mem::take(&mut self.consumed));
             let doubled = expected.min(len + len.max(RESERVE_BYTES_MAX));
             let is_credible = len >= expected / 8 || previous >= expected / 2;
             let room = if is_credible { expected } else { doubled };
@@ -51,10 +51,10 @@ impl InputBuffer {
     }
 
     pub fn has_run(&mut self, bytes: usize) {
-        self.ran += bytes;
-        if self.ran > self.bytes.len() / 2 {
-            self.bytes.drain(..self.ran);
-            self.ran = 0;
+        self.consumed += bytes;
+        if self.consumed > self.bytes.len() / 2 {
+            self.bytes.drain(..self.consumed);
+            self.consumed = 0;
         }
     }
 
@@ -72,7 +72,7 @@ impl InputBuffer {
 
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.ran = 0;
+        self.consumed = 0;
     }
 
     pub fn capacity(&self) -> usize {
@@ -90,7 +90,7 @@ impl Deref for InputBuffer {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        &self.bytes[self.ran..]
+        &self.bytes[self.consumed..]
     }
 }
 
@@ -162,9 +162,9 @@ mod tests {
                 expected.extend([next, next]);
                 next = next.wrapping_add(1);
             }
-            let ran = expected.len().min(round % 5);
-            input.has_run(ran);
-            expected.drain(..ran);
+            let consumed = expected.len().min(round % 5);
+            input.has_run(consumed);
+            expected.drain(..consumed);
             assert_eq!(*input, expected[..]);
             assert!(input.bytes.len() <= 2 * expected.len() + 1);
         }

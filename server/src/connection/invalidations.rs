@@ -47,8 +47,8 @@ impl<R: Peers> Connection<R> {
     /// because the output would be discarded; `dispatch` has written them then.
     #[inline]
     pub fn invalidate_before_reply(&mut self) {
-        if self.has_notices() && self.session().reply_mode == ReplyMode::On {
-            self.take_notices();
+        if self.has_pending_invalidations() && self.session().reply_mode == ReplyMode::On {
+            self.write_pending_invalidations();
         }
     }
 
@@ -64,18 +64,18 @@ impl<R: Peers> Connection<R> {
     /// held back until a running command replies.
     #[inline]
     pub(crate) fn write_invalidations(&mut self) {
-        if self.has_notices() {
-            self.take_notices();
+        if self.has_pending_invalidations() {
+            self.write_pending_invalidations();
         }
     }
 
     #[inline]
-    fn has_notices(&self) -> bool {
+    fn has_pending_invalidations(&self) -> bool {
         self.inbox().is_some_and(|inbox| inbox.has_news())
     }
 
     #[cold]
-    fn take_notices(&mut self) {
+    fn write_pending_invalidations(&mut self) {
         // Leave a closing connection's invalidations in its inbox, so that clients that redirect to
         // it learn of their loss.
         if self.is_closing() || self.is_mid_reply() {

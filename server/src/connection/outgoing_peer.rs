@@ -79,12 +79,12 @@ pub struct Peer {
     parser: ReplyParser,
     /// The number of outstanding replies to AUTH, SELECT and HELLO. Commands wait in `held` until
     /// then, or they might run as another user or in another database.
-    greetings: usize,
+    pending_setup_replies: usize,
     held: Vec<(Vec<u8>, u64)>,
     /// The IDs of the requests that await a reply on this outgoing connection, in order, each with
     /// its send time in monotonic milliseconds.
     waiting: VecDeque<(u64, u64)>,
-    heard_ms: u64,
+    received_ms: u64,
     /// The reason why the outgoing connection is being closed, if it is.
     fault: Option<OutgoingError>,
 }
@@ -120,10 +120,10 @@ impl Peer {
         let mut peer = Peer {
             target,
             parser: ReplyParser::new(ReplyLimits::default()),
-            greetings: setup.len(),
+            pending_setup_replies: setup.len(),
             held: queued,
             waiting: setup.iter().map(|_| (SETUP_CALL, now_ms)).collect(),
-            heard_ms: now_ms,
+            received_ms: now_ms,
             fault: None,
         };
         let mut output = setup.concat();
@@ -141,7 +141,7 @@ impl Peer {
 
     /// Returns whether no request is waiting, and nothing has been received since `since_ms`.
     pub(crate) fn is_unused_since(&self, since_ms: u64) -> bool {
-        self.waiting.is_empty() && self.heard_ms <= since_ms
+        self.waiting.is_empty() && self.received_ms <= since_ms
     }
 
     /// Appends a request to `output`, or holds it until the setup commands are answered.
@@ -161,7 +161,7 @@ impl Peer {
     }
 
     fn release_held(&mut self, output: &mut Vec<u8>, now_ms: u64) {
-        if self.greetings > 0 {
+        if self.pending_setup_replies > 0 {
             return;
         }
         for (bytes, call) in self.held.drain(..) {
@@ -182,7 +182,7 @@ impl Peer {
         now_ms: u64,
         receiver: &mut impl Receiver,
     ) {
-        self.heard_ms = now_ms;
+        self.received_ms = now_ms;
         while self.fault.is_none() {
             let value = match self.parser.next(&mut data) {
                 Ok(None) if self.parser.is_idle() => return,
@@ -205,7 +205,7 @@ impl Peer {
                     self.fault = Some(OutgoingError::Refused(text));
                 }
                 (Some((SETUP_CALL, _)), _) => {
-                    self.greetings -= 1;
+                    self.pending_setup_replies -= 1;
                     self.release_held(output, now_ms);
                 }
                 (Some((call, _)), value) => receiver.answer(call, value),
@@ -228,7 +228,7 @@ impl Peer {
         let is_held = self.held.iter().any(|(_, held)| *held == call);
         self.held.retain(|(_, held)| *held != call);
         let request = self.waiting.iter().find(|(waits, _)| is_held || *waits == call);
-        let is_silent = request.is_some_and(|(_, sent_ms)| self.heard_ms <= *sent_ms);
+        let is_silent = request.is_some_and(|(_, sent_ms)| self.received_ms <= *sent_ms);
         if is_silent {
             self.fault = Some(OutgoingError::Lost("the server is not responding".to_owned()));
         }

@@ -18,7 +18,7 @@ pub struct Connections<R: Peers> {
     clients: HashMap<u64, ConnectionId>,
     /// Push messages for the connection whose commands are running. It is out of the worker's
     /// connection table, so they wait until it can take them between two commands.
-    late: Vec<DeferredPush>,
+    deferred: Vec<DeferredPush>,
     /// The connections with output to send.
     dirty: Vec<ConnectionId>,
     /// The connections whose wait has ended, and whose buffered commands are to run next.
@@ -45,7 +45,7 @@ impl<R: Peers> Default for Connections<R> {
             entries: Vec::new(),
             free: Vec::new(),
             clients: HashMap::new(),
-            late: Vec::new(),
+            deferred: Vec::new(),
             dirty: Vec::new(),
             resumed: Vec::new(),
             held: HeldResources::default(),
@@ -201,7 +201,7 @@ impl<R: Peers> Connections<R> {
         let Some(connection) = self.get_mut(index) else {
             let [resp2, resp3] =
                 [Protocol::Resp2, Protocol::Resp3].map(|protocol| push.encoded(protocol).to_vec());
-            return self.late.push(DeferredPush { connection: index, resp2, resp3 });
+            return self.deferred.push(DeferredPush { connection: index, resp2, resp3 });
         };
         if connection.is_closing() {
             return;
@@ -214,7 +214,7 @@ impl<R: Peers> Connections<R> {
     /// the connection table.
     #[inline]
     pub fn has_deferred_pushes(&self) -> bool {
-        !self.late.is_empty()
+        !self.deferred.is_empty()
     }
 
     /// Appends to the connection's output the pub/sub messages that were deferred while it was out
@@ -223,8 +223,8 @@ impl<R: Peers> Connections<R> {
     pub fn deliver_deferred_pushes(&mut self, index: ConnectionId, connection: &mut Connection<R>) {
         let protocol = connection.session().protocol;
         let mut taken = false;
-        for late in self.late.extract_if(.., |late| late.connection == index) {
-            let bytes = if protocol == Protocol::Resp3 { &late.resp3 } else { &late.resp2 };
+        for deferred in self.deferred.extract_if(.., |deferred| deferred.connection == index) {
+            let bytes = if protocol == Protocol::Resp3 { &deferred.resp3 } else { &deferred.resp2 };
             connection.push_buffer().extend_from_slice(bytes);
             taken = true;
         }

@@ -18,7 +18,7 @@ use crate::support::message::Message;
 
 /// Handles a newly accepted socket: starts its TLS handshake, or passes it to the role if the
 /// listener has no TLS. Then aborts handshakes that are too old or too many.
-pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
+pub fn accepted<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
     match R::PeerHandler::tls_callers(role, listener) {
         Some(callers) => begin_handshake(role.server_mut(), listener, socket, callers),
         None => offer(role, listener, socket.into()),
@@ -31,7 +31,7 @@ fn offer<R: Role>(role: &mut R, listener: usize, stream: Stream) {
     if listener == listeners::OWN_PORT {
         role.server_mut().keep_connection(stream);
     } else if let Some(stream) = R::PeerHandler::accepted(role, listener, stream) {
-        deal(role, stream);
+        assign_to_worker(role, stream);
     }
 }
 
@@ -64,7 +64,7 @@ fn begin_handshake<R: Role>(
 }
 
 /// Assigns a new connection to the worker with the fewest connections.
-fn deal<R: Role>(role: &mut R, stream: Stream) {
+fn assign_to_worker<R: Role>(role: &mut R, stream: Stream) {
     let server = role.server_mut();
     let to = server.least_loaded_worker();
     server.shared().workers[to].connections.fetch_add(1, Relaxed);

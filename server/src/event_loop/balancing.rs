@@ -49,8 +49,8 @@ impl Balancing {
         }
         if server.shuffles_clients() {
             let from = server.id();
-            let shares = vec![((from + 1) % server.workers(), 1.0)];
-            move_clients(server, &Order { from, shares, only_colliding: false }, 0);
+            let fractions = vec![((from + 1) % server.workers(), 1.0)];
+            move_clients(server, &Order { from, fractions, only_colliding: false }, 0);
         } else if is_period_over && server.id() == 0 && server.settings().balances_connections {
             let workers = &server.shared().workers[..server.workers()];
             let loads: Vec<Load> = workers.iter().map(|worker| *lock(&worker.load)).collect();
@@ -64,41 +64,41 @@ impl Balancing {
     }
 }
 
-/// Starts to move shares of the clients that have been active since `active_since_ms`.
+/// Starts to move fractions of the clients that have been active since `active_since_ms`.
 fn move_clients<R: Role>(server: &mut Server<R>, order: &Order, active_since_ms: u64) {
-    let shares = &order.shares;
+    let fractions = &order.fractions;
     server.cancel_moves();
     let connections = server.connections().iter();
     let active = connections.filter(|(_, connection)| {
         connection.active_ms() >= active_since_ms && connection.is_movable()
     });
-    let meant = active
+    let eligible = active
         .filter(|(index, _)| !order.only_colliding || server.collisions().has_collided(*index));
     let mut clients: Vec<(ConnectionId, u64)> =
-        meant.map(|(index, connection)| (index, connection.id())).collect();
+        eligible.map(|(index, connection)| (index, connection.id())).collect();
     // The cost of a client is unknown. If two demanding ones move together, a different choice
     // separates them the next time.
     let salt = server.now().mono_us;
     clients.cold_sort_by_key(|(_, id)| (id ^ salt).wrapping_mul(SHUFFLE_MULTIPLIER));
-    let counts = client_counts(shares, clients.len());
-    let targets = shares.iter().zip(counts).flat_map(|((to, _), n)| std::iter::repeat_n(*to, n));
+    let counts = client_counts(fractions, clients.len());
+    let targets = fractions.iter().zip(counts).flat_map(|((to, _), n)| std::iter::repeat_n(*to, n));
     clients.into_iter().zip(targets).for_each(|((index, _), to)| server.begin_move(index, to));
 }
 
-/// Converts shares of `clients` to numbers. The last client moves only if all are to move.
-fn client_counts(shares: &[(usize, f64)], clients: usize) -> Vec<usize> {
-    let total: f64 = shares.iter().map(|(_, share)| share).sum();
+/// Converts fractions of `clients` to numbers. The last client moves only if all are to move.
+fn client_counts(fractions: &[(usize, f64)], clients: usize) -> Vec<usize> {
+    let total: f64 = fractions.iter().map(|(_, fraction)| fraction).sum();
     let moved = (total * clients as f64).round() as usize;
     let moved = moved.min(clients.saturating_sub(usize::from(total < 1.0))).min(MOVED_CLIENTS_MAX);
-    let mut share_so_far = 0.0;
+    let mut fraction_so_far = 0.0;
     let mut count_so_far = 0;
-    let count = |(_, share): &(usize, f64)| {
-        share_so_far += share;
-        let count = (share_so_far / total * moved as f64).round() as usize - count_so_far;
+    let count = |(_, fraction): &(usize, f64)| {
+        fraction_so_far += fraction;
+        let count = (fraction_so_far / total * moved as f64).round() as usize - count_so_far;
         count_so_far += count;
         count
     };
-    shares.iter().map(count).collect()
+    fractions.iter().map(count).collect()
 }
 
 #[cfg(test)]
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_become_whole_clients() {
+    fn fractions_become_whole_clients() {
         let quarters = [(1, 0.25), (2, 0.25), (3, 0.25)];
         assert_eq!(client_counts(&quarters, 8), [2, 2, 2]);
         assert_eq!(client_counts(&quarters, 2), [0, 1, 0]);

@@ -96,13 +96,13 @@ impl Maintenance {
     /// Closes clients that have been idle for longer than `timeout`, checking a bounded number per
     /// call.
     fn close_idle_clients<R: Role>(&mut self, role: &mut R) {
-        const LOOKED_AT: u32 = 1000;
+        const CHECKED_PER_CALL: u32 = 1000;
         let entries = role.server().connections().capacity();
         let timeout_ms = role.server().settings().timeout_ms;
         if timeout_ms == 0 || entries == 0 {
             return;
         }
-        for _ in 0..LOOKED_AT.min(entries) {
+        for _ in 0..CHECKED_PER_CALL.min(entries) {
             let server = role.server_mut();
             let index = ConnectionId(self.next_client % entries);
             self.next_client = index.0 + 1;

@@ -191,7 +191,7 @@ fn serve_sockets<R: Role>(role: &mut R) {
                     peer_ended(role, index, reason);
                 }
             }
-            Event::Accepted { listener, socket } => accept::came(role, listener, socket),
+            Event::Accepted { listener, socket } => accept::accepted(role, listener, socket),
             Event::AcceptFailed { errno, .. } => accept::note_accept_failed(errno),
         }
     }

@@ -51,7 +51,7 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     }
     let others = || server.shared().workers.iter().enumerate().filter(|(worker, _)| *worker != own);
     // The worker's number breaks ties.
-    let rival = others()
+    let largest_elsewhere = others()
         .map(|(worker, counters)| (counters.largest_client_bytes.load(Acquire), worker))
         .max();
     let elsewhere: u64 = others().map(|(_, counters)| counters.clients_bytes.load(Relaxed)).sum();
@@ -64,14 +64,16 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     let mut candidates = clients.into_iter().peekable();
     while is_over(own_bytes)
         && let Some((bytes, index)) =
-            candidates.next_if(|(bytes, _)| Some((*bytes as u64, own)) > rival)
+            candidates.next_if(|(bytes, _)| Some((*bytes as u64, own)) > largest_elsewhere)
     {
         own_bytes -= bytes;
         evict_client(role, index);
     }
     let largest = candidates.peek().map_or(0, |(bytes, _)| *bytes);
     role.server().publish_client_bytes(own_bytes, largest);
-    rival.filter(|(bytes, _)| *bytes > 0 && is_over(own_bytes)).map(|(_, worker)| worker)
+    largest_elsewhere
+        .filter(|(bytes, _)| *bytes > 0 && is_over(own_bytes))
+        .map(|(_, worker)| worker)
 }
 
 /// Measures the memory of this worker's clients and publishes the totals. Returns the size and
@@ -121,9 +123,9 @@ pub fn may_exceed_client_limit<R: Role>(
     if limit == 0 || bytes < LARGE_BYTES || !may_be_evicted(connection) {
         return false;
     }
-    let weighed = server.shared().workers.iter().map(|worker| worker.clients_bytes.load(Relaxed));
+    let measured = server.shared().workers.iter().map(|worker| worker.clients_bytes.load(Relaxed));
     let grown = connection.memory_bytes().saturating_sub(connection.measured_bytes());
-    weighed.sum::<u64>() + grown as u64 > limit
+    measured.sum::<u64>() + grown as u64 > limit
 }
 
 /// Adds the growth of a client with much output to this worker's published client memory, and

@@ -171,9 +171,9 @@ fn label<R: Role>(connection: &Connection<R>) -> Box<str> {
 pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &Command) {
     let spec = command.spec;
     // Scripts are shown despite the flag: the code that runs one reports it before its commands.
-    let is_passed_over =
+    let is_skipped =
         spec.flags.contains(Flags::SKIP_MONITOR) && !matches!(spec.handler, Handler::Script(_));
-    if spec.flags.contains(Flags::ADMIN) || is_passed_over {
+    if spec.flags.contains(Flags::ADMIN) || is_skipped {
         return;
     }
     let us = ringfort_net::clock::wall_clock_us();

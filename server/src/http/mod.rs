@@ -110,7 +110,7 @@ fn log_if_forbidden<R: Role>(
         request.host().unwrap_or_default().chars().take(LOGGED_HOST_CHARS_MAX).collect();
     let reason = format!("(Host: {host:?}): {}", refusal.text());
     let line = format!("HTTP request from {} refused with 403 {reason}", connection.peer());
-    if lock(&server.shared().requests.forbidden).is_news(&reason, server.now().mono_ms()) {
+    if lock(&server.shared().requests.forbidden).should_warn(&reason, server.now().mono_ms()) {
         crate::warning!("{line}");
     } else {
         crate::verbose!("{line}");
@@ -137,7 +137,7 @@ async fn answer<R: Role>(http_client: &HttpClient<R>, method: Method) -> Result<
         _ => Vec::new(),
     };
     let shared = Arc::clone(client.worker.borrow().server().shared());
-    let _alone = shared.requests.turn.lock().await;
+    let _guard = shared.requests.collection_lock.lock().await;
     http_client.check_again()?;
     let (media, parts) = match http_client.resource {
         Resource::Page => (MediaType::Page, page::PARTS.map(str::to_owned).into()),

@@ -80,14 +80,14 @@ impl<T> FactReader<T> {
 /// serialized, and each starts from the result of the previous one.
 pub struct Change<T> {
     fact: Arc<Fact<T>>,
-    _alone: OwnedMutexGuard<()>,
+    _guard: OwnedMutexGuard<()>,
 }
 
 /// Starts a change to the process-wide value `fact`, after waiting for any other change to it on
 /// any worker. The returned guard excludes other changes.
 pub async fn begin<T>(fact: &Arc<Fact<T>>) -> Change<T> {
-    let _alone = Arc::clone(&fact.changes).lock_owned().await;
-    Change { fact: Arc::clone(fact), _alone }
+    let _guard = Arc::clone(&fact.changes).lock_owned().await;
+    Change { fact: Arc::clone(fact), _guard }
 }
 
 impl<T: Send + Sync + 'static> Change<T> {

@@ -585,7 +585,7 @@ impl<R: Service> Server<R> {
     #[cold]
     pub fn log_tls_failure(&mut self, peer: &str, reason: &dyn Display) {
         let line = format!("TLS with {peer} failed: {reason}");
-        if self.tls_warnings.is_news(&reason.to_string(), self.clock.now().mono_ms()) {
+        if self.tls_warnings.should_warn(&reason.to_string(), self.clock.now().mono_ms()) {
             crate::warning!("{line}");
         } else {
             crate::verbose!("{line}");

@@ -42,7 +42,7 @@ pub struct Steps {
 impl Steps {
     /// A long task yields to the event loop after this many nanoseconds. It can delay a client's
     /// command twice: before it is read, and before its reply is sent.
-    const TURN_NS: u64 = 50_000;
+    const TIME_SLICE_NS: u64 = 50_000;
 
     pub fn begin() -> Steps {
         Steps { since: Some(Ticks::now()) }
@@ -56,31 +56,31 @@ impl Steps {
 
     /// Yields to the event loop if the time slice is used up. Await this between steps.
     pub async fn next(&mut self) {
-        if self.since.is_some_and(|since| Ticks::now().since_ns(since) >= Self::TURN_NS) {
+        if self.since.is_some_and(|since| Ticks::now().since_ns(since) >= Self::TIME_SLICE_NS) {
             next_iteration().await;
             *self = Steps::begin();
         }
     }
 
-    /// Calls `look` for each of the worker's connections, yielding periodically. Connections that
+    /// Calls `inspect` for each of the worker's connections, yielding periodically. Connections that
     /// open or close meanwhile may be missed, and so may those that move, unless the caller has
     /// [blocked](crate::ServerShared::block_moves) that.
     pub async fn each_connection<R: Role>(
         &mut self,
         worker: &Handle<R>,
-        mut look: impl FnMut(&Connection<R>),
+        mut inspect: impl FnMut(&Connection<R>),
     ) {
         const PER_STEP: u32 = 64;
         worker.borrow_mut().server_mut().admit_arrivals();
-        let places = worker.borrow().server().connections().capacity();
-        for index in 0..places {
+        let capacity = worker.borrow().server().connections().capacity();
+        for index in 0..capacity {
             if index % PER_STEP == 0 {
                 self.next().await;
             }
             if let Some(connection) =
                 worker.borrow_mut().server_mut().connection(ConnectionId(index))
             {
-                look(connection);
+                inspect(connection);
             }
         }
     }

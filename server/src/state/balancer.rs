@@ -18,7 +18,7 @@ use crate::stats::counters::ServerStats;
 /// The time over which a load is measured.
 pub(crate) const PERIOD_US: u64 = 100_000;
 
-/// Below this share of a CPU, a merge saves too little.
+/// Below this fraction of a CPU, a merge saves too little.
 const MERGED_BUSY_MIN: f64 = 0.1;
 /// The limit on the sum of two merged loads. The result is lower, because it has fewer wake-ups.
 const MERGED_BUSY_MAX: f64 = 1.1;
@@ -44,7 +44,7 @@ const BACKOFF_US_MAX: u64 = 64_000_000;
 /// The limit on the sum of the loads in a gathering. Much of it is the cost of the conflicts.
 const GATHERED_BUSY_MAX: f64 = 1.9;
 
-/// A gathering has failed if the rate of commands falls below this share of the earlier one.
+/// A gathering has failed if the rate of commands falls below this fraction of the earlier one.
 const GATHERED_RATE_MIN: f64 = 0.85;
 
 /// After this time, a saturated worker passes gathered clients on again. They may have other keys by
@@ -56,7 +56,7 @@ const GATHERED_US: u64 = 5_000_000;
 pub(crate) struct Load {
     /// The end of the period, in monotonic microseconds.
     at_us: u64,
-    /// The share of the period that the worker used a CPU, other than for spinning.
+    /// The fraction of the period that the worker used a CPU, other than for spinning.
     busy: f64,
     /// The mean CPU time until the worker ran out of work.
     run_us: f64,
@@ -107,8 +107,8 @@ impl Load {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Order {
     pub from: usize,
-    /// Each receiving worker, with its share of those clients.
-    pub shares: Vec<(usize, f64)>,
+    /// Each receiving worker, with its fraction of those clients.
+    pub fractions: Vec<(usize, f64)>,
     /// Whether it concerns only the clients that have waited for contested stripes.
     pub only_colliding: bool,
 }
@@ -208,7 +208,7 @@ impl Balancer {
                     gathering.from.push(*from);
                     orders.push(Order {
                         from: *from,
-                        shares: vec![(to, 1.0)],
+                        fractions: vec![(to, 1.0)],
                         only_colliding: true,
                     });
                 }
@@ -235,20 +235,21 @@ impl Balancer {
             self.backoff_us = doubled_us.clamp(BACKOFF_US_MIN, BACKOFF_US_MAX);
         }
         self.next_merge_us = now_us + self.backoff_us.max(BACKOFF_US_MIN);
-        let order = |(turn, (from, load)): (usize, &(usize, Load))| {
-            let group = others.iter().skip(turn).step_by(saturated.len());
-            let takers: Vec<_> =
+        let order = |(group_number, (from, load)): (usize, &(usize, Load))| {
+            let group = others.iter().skip(group_number).step_by(saturated.len());
+            let receivers: Vec<_> =
                 group.filter(|(_, other)| other.busy + SPARE_MIN <= load.busy).collect();
-            let sum = load.busy + takers.iter().map(|(_, other)| other.busy).sum::<f64>();
-            let mean = sum / (takers.len() + 1) as f64;
-            let below: Vec<_> = takers.into_iter().filter(|(_, other)| other.busy < mean).collect();
+            let sum = load.busy + receivers.iter().map(|(_, other)| other.busy).sum::<f64>();
+            let mean = sum / (receivers.len() + 1) as f64;
+            let below: Vec<_> =
+                receivers.into_iter().filter(|(_, other)| other.busy < mean).collect();
             let room: f64 = below.iter().map(|(_, other)| mean - other.busy).sum();
             let surplus = (load.busy - mean) / load.busy;
-            let shares =
+            let fractions =
                 below.iter().map(|(to, other)| (*to, surplus * (mean - other.busy) / room));
             (!below.is_empty()).then(|| Order {
                 from: *from,
-                shares: shares.collect(),
+                fractions: fractions.collect(),
                 only_colliding: false,
             })
         };
@@ -267,7 +268,7 @@ impl Balancer {
             self.emptied.retain(|worker| ![from, to].contains(worker));
             self.emptied.push(from);
             self.merged_us = now_us;
-            orders.push(Order { from, shares: vec![(to, 1.0)], only_colliding: false });
+            orders.push(Order { from, fractions: vec![(to, 1.0)], only_colliding: false });
         }
         orders
     }
@@ -296,8 +297,8 @@ mod tests {
         plan(&mut Balancer::default(), 1000, loads)
     }
 
-    fn order(from: usize, shares: &[(usize, f64)]) -> Order {
-        Order { from, shares: shares.to_vec(), only_colliding: false }
+    fn order(from: usize, fractions: &[(usize, f64)]) -> Order {
+        Order { from, fractions: fractions.to_vec(), only_colliding: false }
     }
 
     #[test]
@@ -422,10 +423,10 @@ mod tests {
             let mut balancer = Balancer::default();
             for (round, loads) in (1..).zip(&rounds) {
                 let mut involved = std::collections::BTreeSet::new();
-                for Order { from, shares, .. } in plan(&mut balancer, round * 700, loads) {
+                for Order { from, fractions, .. } in plan(&mut balancer, round * 700, loads) {
                     prop_assert!(involved.insert(from));
-                    prop_assert!(shares.iter().all(|(to, share)| involved.insert(*to) && *share > 0.0));
-                    prop_assert!(shares.iter().map(|(_, share)| share).sum::<f64>() <= 1.0);
+                    prop_assert!(fractions.iter().all(|(to, fraction)| involved.insert(*to) && *fraction > 0.0));
+                    prop_assert!(fractions.iter().map(|(_, fraction)| fraction).sum::<f64>() <= 1.0);
                 }
             }
         }

@@ -11,7 +11,7 @@ const WAITS_MAX: usize = 1024;
 /// A stripe is contested if it has caused this many waits in one period, and this share of all. A
 /// preempted holder causes a burst too, but only one wait per client.
 const CONTESTED_WAITS_MIN: usize = 16;
-const CONTESTED_SHARE_MIN: f64 = 0.1;
+const CONTESTED_FRACTION_MIN: f64 = 0.1;
 
 /// One worker's waits for briefly held locks.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl Collisions {
         let mut by_stripe = [0; NUMBERS_MAX];
         waits.iter().for_each(|(_, stripe)| by_stripe[usize::from(*stripe)] += 1);
         let waits_min =
-            CONTESTED_WAITS_MIN.max((waits.len() as f64 * CONTESTED_SHARE_MIN) as usize);
+            CONTESTED_WAITS_MIN.max((waits.len() as f64 * CONTESTED_FRACTION_MIN) as usize);
         let mut contested = NumberSet::default();
         self.clients = Vec::new();
         for stripe in (0..NUMBERS_MAX).filter(|stripe| by_stripe[*stripe] >= waits_min) {

@@ -146,8 +146,8 @@ impl Settings {
         /// many system calls.
         const BYTES_MIN: usize = 64 << 10;
         const MAXMEMORY_DIVISOR: usize = 64;
-        let share = self.maxmemory_bytes as usize / MAXMEMORY_DIVISOR / workers;
-        (self.maxmemory_bytes > 0).then_some(share.max(BYTES_MIN))
+        let quota = self.maxmemory_bytes as usize / MAXMEMORY_DIVISOR / workers;
+        (self.maxmemory_bytes > 0).then_some(quota.max(BYTES_MIN))
     }
 
     /// Returns the current definition of `user`. A deleted user is returned without any

@@ -43,7 +43,7 @@ pub(crate) struct HttpRequests {
     pub under_way: AtomicUsize,
     /// Lets only one HTTP request at a time collect statistics, or the work of many would add up
     /// within one event loop iteration.
-    pub turn: tokio::sync::Mutex<()>,
+    pub collection_lock: tokio::sync::Mutex<()>,
     /// Rate-limits the log warnings about forbidden HTTP requests.
     pub forbidden: Mutex<WarningLimiter>,
 }

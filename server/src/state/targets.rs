@@ -107,7 +107,7 @@ enum TargetState {
     },
     /// Connecting to the other server has failed, and no new attempt is made before `until_ms` on
     /// the monotonic clock.
-    Resting {
+    BackingOff {
         until_ms: u64,
         reason: String,
     },
@@ -156,7 +156,7 @@ impl Targets {
         call: u64,
     ) -> Result<bool, OutgoingError> {
         let link = self.links.entry(target.clone()).or_default();
-        if let TargetState::Resting { until_ms, reason } = &link.state
+        if let TargetState::BackingOff { until_ms, reason } = &link.state
             && now_ms() < *until_ms
         {
             return Err(OutgoingError::Unreachable(reason.clone()));
@@ -190,12 +190,12 @@ impl Targets {
         /// How long after its backoff an unreachable server that nothing has asked for is forgotten.
         const FORGOTTEN_MS: u64 = 60_000;
         self.links.retain(|_, link| {
-            !matches!(link.state, TargetState::Resting { until_ms, .. } if until_ms + FORGOTTEN_MS < now_ms())
+            !matches!(link.state, TargetState::BackingOff { until_ms, .. } if until_ms + FORGOTTEN_MS < now_ms())
         });
         let Some(link) = self.links.get_mut(target) else { return };
         let until_ms = now_ms() + if target.skips_backoff { 0 } else { link.backoff.pause_ms() };
         link.backoff.failed();
-        link.state = TargetState::Resting { until_ms, reason: reason.to_owned() };
+        link.state = TargetState::BackingOff { until_ms, reason: reason.to_owned() };
         for (_, call) in std::mem::take(&mut link.unsent) {
             self.calls.finish(call, Err(OutgoingError::Unreachable(reason.to_owned())));
         }

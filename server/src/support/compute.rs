@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_kind_of_work_cannot_take_every_turn() {
+    fn one_kind_of_work_cannot_take_every_permit() {
         let executor = Executor::new(4);
         let mut commands: Vec<_> =
             std::iter::from_fn(|| executor.try_turn(Work::Command)).collect();

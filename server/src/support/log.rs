@@ -24,7 +24,7 @@ pub enum Level {
 }
 
 impl Level {
-    fn mark(self) -> char {
+    fn symbol(self) -> char {
         match self {
             Level::Debug => '.',
             Level::Verbose => '-',
@@ -139,7 +139,7 @@ fn format_line(
         };
         text = text.chars().map(shown).collect();
     }
-    format!("{pid}:{role} {time}.{milliseconds:03} {} {text}\n", level.mark())
+    format!("{pid}:{role} {time}.{milliseconds:03} {} {text}\n", level.symbol())
 }
 
 struct LocalTime(libc::tm);
