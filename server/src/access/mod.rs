@@ -92,8 +92,8 @@ impl<R: Role> Server<R> {
         })
     }
 
-    /// Returns the user with this name and password. A failure is counted and logged in ACL LOG
-    /// with `way`, such as the command name, as its object.
+    /// Returns the user with this name and password. A failure is counted and logged in ACL LOG,
+    /// whose `object` field is `way`: the command's name, or `HTTP`.
     pub(crate) fn authenticate(
         &mut self,
         connection: &Connection<R>,

@@ -33,7 +33,8 @@ pub fn review<R: Role>(role: &mut R, by: u64) {
         {
             has_changed = true;
             let is_gone = server.settings().users.named(new.name()).is_none();
-            // A new connection would not need to authenticate either.
+            // If the user now needs no password, a new connection would start authenticated, so
+            // this one counts as authenticated too.
             connection.session_mut().authenticated |= new.is_open();
             connection.session_mut().set_user(new);
             end_wait_for_replicas(server, &mut connection);
@@ -68,6 +69,7 @@ pub(super) fn has_forbidden_feed<R: Role>(role: &R, connection: &Connection<R>) 
             .any(has_forbidden_subscription)
 }
 
+/// Returns whether the session's user may subscribe to the channel or pattern `name`.
 pub(crate) fn may_listen(session: &Session, kind: SubscriptionKind, name: &[u8]) -> bool {
     let Some(user) = session.restricted_user() else { return true };
     let args = OwnedArgs::new([word(kind, Change::Join).as_bytes(), name]);
@@ -76,6 +78,7 @@ pub(crate) fn may_listen(session: &Session, kind: SubscriptionKind, name: &[u8])
     Command::of(args.args()).is_ok_and(|command| user.check(&command, scope).is_ok())
 }
 
+/// Returns whether the session's user may run the command `name`, regardless of its arguments.
 pub(crate) fn may_run(session: &Session, name: &str) -> bool {
     session
         .restricted_user()

@@ -26,6 +26,7 @@ fn parse_filter<R: Role>(
     ClientFilter::parse(args, used, client.worker.borrow().server().settings()).map(Arc::new)
 }
 
+/// CLIENT LIST: replies with one line for each matching client of any worker.
 pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let wanted = parse_filter(client, args, FilterUse::List)?;
     let asking = client.id;
@@ -66,6 +67,8 @@ pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
+/// CLIENT KILL: closes the matching clients. The form with only an address replies OK or an error,
+/// and the form with filters replies with a count.
 pub async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let filter = parse_filter(client, args, FilterUse::Kill)?;
     let killer = client.id;

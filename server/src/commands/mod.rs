@@ -57,7 +57,8 @@ fn begin_monitor<R: Role>(client: &Client<R>) -> Result<Vec<u8>, Error> {
         return Err(Error::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     let begun = client.with_connection(|role, connection| {
-        // The user's permissions may have changed since the command was admitted.
+        // The user may have lost its permission since the command was admitted, and would then see
+        // every command. Close the connection in that case.
         if !access::may_run(connection.session(), "monitor") {
             connection.close_after_reply();
         }

@@ -1,4 +1,5 @@
-//! The resources that a connection's next command owns while it waits, such as its cold reads or its permit.
+//! The resources that a connection's next command owns while it waits, such as values read from the
+//! disk tier or a permit to compute.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -9,8 +10,8 @@ use super::state::Wait;
 /// A resource of a waiting command. It is dropped when the connection closes, or after an attempt
 /// to run the command.
 pub trait Held: Any {
-    /// Returns whether to keep it after an attempt that has ended in `wait`. By then the connection
-    /// has started `commands` commands.
+    /// Returns whether the resource is still needed after an attempt to run the command has ended
+    /// in `wait`. `commands` is the number of commands that the connection has started so far.
     fn outlasts(&mut self, _wait: Wait, _commands: u64) -> bool {
         false
     }
@@ -35,7 +36,8 @@ impl HeldResources {
         resource.downcast().ok()
     }
 
-    /// Drops the connection's resources that it does not need during `wait`.
+    /// Drops the resources that the connection does not need during `wait`, which is all of them if
+    /// it no longer waits.
     #[inline]
     pub(crate) fn release(&mut self, index: ConnectionId, wait: Wait, commands: u64) {
         if self.0.is_empty() {

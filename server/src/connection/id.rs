@@ -9,7 +9,8 @@ impl ConnectionId {
     /// The ID of no connection.
     pub const NONE: ConnectionId = ConnectionId(u32::MAX);
 
-    /// Returns a small number, for spreading connections over some resource.
+    /// Returns the connection's position in its worker's table, for example to spread connections
+    /// over several upstreams.
     pub fn number(self) -> usize {
         self.0 as usize
     }

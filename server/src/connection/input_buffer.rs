@@ -24,12 +24,18 @@ impl InputBuffer {
         InputBuffer { bytes: buffer, consumed: 0 }
     }
 
+    /// Appends received bytes.
     pub fn keep(&mut self, data: &[u8]) {
         ringfort_resp::copy::extend(&mut self.bytes, data);
     }
 
-    /// Makes room for at least `bytes` more of an incomplete command that is `expected` to have
-    /// that many in total.
+    /// Makes room for at least `bytes` more of an incomplete command, whose `expected` length is
+    /// known from its headers. `previous` is the length of the connection's last long command.
+    ///
+    /// A client could announce a huge length and never send it, so at first the capacity only
+    /// doubles. But doubling to the end would hold 1.5 times the argument during the last copy. The
+    /// buffer therefore grows to its final size once an eighth has arrived, or at once if the
+    /// previous command was at least half as long.
     ///
     /// An announced length may never arrive, so the capacity only doubles until an eighth has been
     /// received, unless half as much has arrived for the `previous` long command. Then it grows to
@@ -50,6 +56,7 @@ impl InputBuffer {
         &mut self.bytes
     }
 
+    /// Removes the first `bytes` of the unprocessed input.
     pub fn has_run(&mut self, bytes: usize) {
         self.consumed += bytes;
         if self.consumed > self.bytes.len() / 2 {
@@ -58,9 +65,8 @@ impl InputBuffer {
         }
     }
 
-    /// Frees the capacity that the commands which have just run needed, if only an incomplete one
-    /// is left. `wanted` is the size that it needs. Otherwise each connection in a burst would hold
-    /// several times the size of a receive.
+    /// Shrinks the buffer when only an incomplete command is left, which needs `wanted` bytes.
+    /// Otherwise each connection in a burst would keep several times the size of a receive.
     pub fn shrink_to_incomplete_command(&mut self, wanted: usize) {
         let needed = wanted.max(self.len());
         if self.capacity() > UNSHRUNK_BYTES_MAX.max(2 * needed) {
@@ -120,7 +126,7 @@ mod tests {
         assert_eq!((input.len(), input.capacity()), (command.len(), command.len()));
     }
 
-    /// Regression: the buffer grew by one argument at a time, which copied it for each.
+    /// Regression: the buffer must not grow by one argument at a time, which copies it for each.
     #[test]
     fn many_long_arguments_grow_the_buffer_geometrically() {
         let mut input = InputBuffer::default();

@@ -1,7 +1,8 @@
 //! The client's side of an outgoing connection: its setup commands, and matching replies to
 //! requests.
 //!
-//! A request is an encoded command with the number of the one-shot wait that its reply completes.
+//! A request is an encoded command with the number of the [call](crate::calls) that its reply
+//! completes.
 
 use std::collections::VecDeque;
 
@@ -54,10 +55,11 @@ pub enum OutgoingError {
     TooLarge,
 }
 
-/// Is told how much memory a reply takes while it arrives, and returns whether that is acceptable.
+/// A callback that limits the size of a reply. While the reply arrives, it gets the reply's memory
+/// use so far, and returns whether that is acceptable.
 pub type Meter = Box<dyn FnMut(usize) -> bool>;
 
-/// What gets the replies of an outgoing connection.
+/// The consumer of an outgoing connection's replies.
 pub(crate) trait Receiver {
     /// Returns whether the reply to `call` may take `bytes` of memory. If not, it is discarded.
     fn accepts(&mut self, call: u64, bytes: usize) -> bool;
@@ -69,7 +71,7 @@ pub(crate) trait Receiver {
 /// or answered by it. Further ones fail as busy.
 pub(crate) const WAITING_MAX: usize = 10_000;
 
-/// The call number that marks AUTH, SELECT and HELLO. No one-shot wait has it.
+/// The call number of the setup commands AUTH, SELECT and HELLO. No real call has it.
 const SETUP_CALL: u64 = 0;
 
 /// The state of an outgoing connection, on which this process is the client.
@@ -77,13 +79,15 @@ const SETUP_CALL: u64 = 0;
 pub struct Peer {
     target: Target,
     parser: ReplyParser,
-    /// The number of outstanding replies to AUTH, SELECT and HELLO. Commands wait in `held` until
-    /// then, or they might run as another user or in another database.
+    /// The number of outstanding replies to AUTH, SELECT and HELLO. If one of those fails, a
+    /// command sent behind it would run as another user or in another database. Commands therefore
+    /// wait in `held` until this is zero.
     pending_setup_replies: usize,
     held: Vec<(Vec<u8>, u64)>,
     /// The IDs of the requests that await a reply on this outgoing connection, in order, each with
     /// its send time in monotonic milliseconds.
     waiting: VecDeque<(u64, u64)>,
+    /// When the server last sent something, in monotonic milliseconds.
     received_ms: u64,
     /// The reason why the outgoing connection is being closed, if it is.
     fault: Option<OutgoingError>,

@@ -32,8 +32,8 @@ pub trait PeerHandler<R: Peers> {
         (listener == listeners::TLS).then_some(PeerKind::Clients)
     }
 
-    /// Takes a new connection, or returns it to be served as a client of the worker with the
-    /// fewest.
+    /// Offers a new connection to the role. If the role returns it, it is served as a client by the
+    /// worker with the fewest connections.
     fn accepted(_role: &mut R, _listener: usize, stream: Stream) -> Option<Stream> {
         Some(stream)
     }
@@ -51,8 +51,8 @@ pub trait PeerHandler<R: Peers> {
     /// Continues with a link's buffered input, after its wait has ended.
     fn link_resumed(_role: &mut R, _index: ConnectionId, _connection: &mut Connection<R>) {}
 
-    /// Handles the end of a connection's input. Returns true if that is a link which the role closes
-    /// itself, once it has run the input.
+    /// Handles the end of a connection's input. Returns true if the connection is a link that the
+    /// role will close itself, after running its remaining input.
     fn link_ended(_role: &mut R, _index: ConnectionId) -> bool {
         false
     }

@@ -90,6 +90,7 @@ impl WatchedKeys {
     }
 }
 
+/// The state that a client's earlier commands have set, such as its database, user and transaction.
 #[derive(Debug, Default)]
 pub struct Session {
     pub database: usize,

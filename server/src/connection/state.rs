@@ -44,7 +44,7 @@ pub enum Wait {
     /// The connection waits because of backpressure, such as a full mailbox of another worker or a
     /// lagging slot migration.
     Backlog,
-    /// The connection's next command is a long read, and waits for its turn to compute.
+    /// The connection's next command is a long read, and waits for a permit to compute.
     Executor,
     /// The connection's next command needs values that are being read from the tier.
     Disk,
@@ -53,7 +53,8 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// Whether the server, and not the client or its command, is the reason for the wait.
+    /// Returns whether the server has postponed the connection's input for its own reasons, and not
+    /// because of the client or its command.
     pub(crate) fn defers_input(self) -> bool {
         match self {
             Wait::Stripes | Wait::Backlog | Wait::Executor | Wait::Disk | Wait::NextIteration => {
@@ -74,8 +75,10 @@ pub enum Unblock {
     RoleChanged,
 }
 
-/// Rarely used parts are boxed, to keep a data node's connection within mimalloc's size class of 448
-/// bytes.
+/// A socket's session, buffers and counters.
+///
+/// Rarely used parts are boxed, to keep a data node's connection within mimalloc's size class of
+/// 448 bytes.
 pub struct Connection<R: Peers> {
     /// The client ID.
     id: u64,
@@ -90,7 +93,8 @@ pub struct Connection<R: Peers> {
     long_input_bytes: u32,
     /// The connection's output buffer: the bytes for its next send.
     output: Vec<u8>,
-    /// The long strings that `output` leaves out.
+    /// Long strings that belong at certain offsets of `output`. They are sent by reference, to
+    /// avoid copying them.
     insertions: Option<Box<Insertions>>,
     pending_replies: R::PendingReplies,
     /// Pushes held back until a reply is written, so that a subscription is confirmed before its
@@ -101,7 +105,8 @@ pub struct Connection<R: Peers> {
     wait: Wait,
     /// Whether a task has ended while further input was waiting.
     follows_task: bool,
-    /// Whether a task's reply is being sent in parts, between which nothing else may come.
+    /// Whether a task's reply is being sent in parts. Other output between two parts would corrupt
+    /// the reply, so it must wait.
     is_mid_reply: bool,
     /// The number of bytes in the send in flight, or 0 if there is none.
     sending_bytes: usize,
@@ -148,12 +153,13 @@ pub struct Connection<R: Peers> {
     /// The connection's memory use when it was last measured for `maxmemory-clients`.
     measured_bytes: usize,
     /// The last [`Connection::charge`] that was added to its worker's sum. To keep a connection
-    /// small, these and the next saturate at 4 GiB.
+    /// small, these two fields and `sending_capacity` saturate at 4 GiB.
     charged_own_bytes: u32,
     charged_referenced_bytes: u32,
     /// The capacity of the buffer that is being sent.
     sending_capacity: u32,
-    /// The number of times that a command was dispatched, and how many of them were in vain.
+    /// The number of times that a command was dispatched. `retries` counts the dispatches after
+    /// which the command had to wait and be dispatched again.
     commands: u64,
     retries: u64,
     input_bytes: u64,
@@ -350,6 +356,7 @@ impl<R: Peers> Connection<R> {
         self.has_used_psync = command == "psync";
     }
 
+    /// Returns the command with which the connection became a replica, for ACL checks.
     #[inline]
     pub(crate) fn synced_by(&self) -> &'static str {
         if self.has_used_psync { "psync" } else { "sync" }

@@ -11,6 +11,7 @@ use crate::connection::peer_handler::Peers;
 use crate::connection::push::Push;
 use crate::connection::state::{Charge, Connection, Wait};
 
+/// The connections of one worker, indexed by [`ConnectionId`].
 pub struct Connections<R: Peers> {
     entries: Vec<Entry<R>>,
     free: Vec<ConnectionId>,
@@ -94,7 +95,7 @@ impl<R: Peers> Connections<R> {
         }
     }
 
-    /// Updates the sum for a connection that is out of the table.
+    /// Updates [`Connections::total_charge`] for a connection that is taken out of the table.
     #[inline]
     pub(crate) fn charge(&mut self, connection: &mut Connection<R>) {
         if self.is_charging {
@@ -102,7 +103,7 @@ impl<R: Peers> Connections<R> {
         }
     }
 
-    /// Like [`Connections::charge`], for one in the table.
+    /// Like [`Connections::charge`], for a connection that is in the table.
     #[inline]
     pub(crate) fn charge_at(&mut self, index: ConnectionId) {
         if self.is_charging
@@ -168,6 +169,7 @@ impl<R: Peers> Connections<R> {
         self.entries.get_mut(index.0 as usize)?.connection.take()
     }
 
+    /// Returns a connection to the table, and delivers the messages that were deferred meanwhile.
     #[inline]
     pub fn put(&mut self, index: ConnectionId, mut connection: Box<Connection<R>>) {
         if self.has_deferred_pushes() {

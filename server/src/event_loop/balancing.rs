@@ -10,7 +10,8 @@ use crate::state::balancer::{Balancer, Load, Order, PERIOD_US};
 use crate::stats::counters::ServerStats;
 use crate::support::mutex::lock;
 
-/// The most clients that one order moves, which bounds the delay for the others.
+/// The maximum number of clients that one order moves, because moving delays the worker's other
+/// clients.
 const MOVED_CLIENTS_MAX: usize = 256;
 /// The multiplier of Fibonacci hashing, which scatters consecutive client IDs.
 const SHUFFLE_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -33,7 +34,8 @@ impl Balancing {
         let now_us = server.now().mono_us;
         let is_period_over = now_us - self.started_us >= PERIOD_US;
         if is_period_over {
-            // A client that is not idle by now may be waiting for its worker to read.
+            // A moving client's socket is not read, so a client that needs more input to become
+            // idle would wait forever. Cancel the moves that have not finished by now.
             server.cancel_moves();
             let contested = server.collisions_mut().end_period();
             let load = Load::between(
@@ -64,7 +66,8 @@ impl Balancing {
     }
 }
 
-/// Starts to move fractions of the clients that have been active since `active_since_ms`.
+/// Starts to move the ordered fractions of the clients that have been active since
+/// `active_since_ms`.
 fn move_clients<R: Role>(server: &mut Server<R>, order: &Order, active_since_ms: u64) {
     let fractions = &order.fractions;
     server.cancel_moves();
@@ -76,8 +79,8 @@ fn move_clients<R: Role>(server: &mut Server<R>, order: &Order, active_since_ms:
         .filter(|(index, _)| !order.only_colliding || server.collisions().has_collided(*index));
     let mut clients: Vec<(ConnectionId, u64)> =
         eligible.map(|(index, connection)| (index, connection.id())).collect();
-    // The cost of a client is unknown. If two demanding ones move together, a different choice
-    // separates them the next time.
+    // The cost of a client is unknown, so two demanding clients may move together. Choosing in a
+    // different pseudo-random order each time separates them eventually.
     let salt = server.now().mono_us;
     clients.cold_sort_by_key(|(_, id)| (id ^ salt).wrapping_mul(SHUFFLE_MULTIPLIER));
     let counts = client_counts(fractions, clients.len());

@@ -143,8 +143,8 @@ fn dispatch_checked<R: Role>(
         return role.route_checked(index, connection, command, prepared);
     }
     // The client does not want this reply, so it is written and then truncated. A reply that
-    // arrives later, from another worker or a task, finds its position marked as silent. Get the
-    // buffer first, because that may add a pending reply.
+    // arrives later, from another worker or a task, is dropped on arrival. Get the buffer before
+    // counting the pending replies, because getting it may add one.
     let written = connection.reply_buffer().len();
     let pending = connection.pending_replies().count();
     if connection.session().reply_mode == ReplyMode::Skip {

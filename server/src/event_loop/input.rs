@@ -27,10 +27,14 @@ const BATCH_COMMANDS: usize = 64;
 /// The log message for a peer that starts a TLS handshake on a plain-text port.
 pub const TLS_AT_PLAIN_PORT: &str = "the peer speaks TLS at a port that expects plain text";
 
-/// Receiving stops for a waiting connection with more than this many bytes of input. It continues
-/// if the connection waits for its client to read, because many clients write a whole pipeline
-/// before reading the first reply. It also continues for one that is blocked on keys, which would
-/// otherwise be served after its client has left.
+/// A waiting connection's input would grow without bound, so receiving pauses beyond this many
+/// bytes. There are two exceptions.
+///
+/// Many clients write a whole pipeline before they read the first reply, and would deadlock. So
+/// receiving continues while a connection waits for its client to read.
+///
+/// A client that is blocked on keys would be served after it has left, if its disconnect went
+/// unnoticed. So receiving continues for it too.
 pub const INPUT_PAUSE_BYTES: usize = 1 << 16;
 
 /// Handles bytes received on connection `index`: runs the complete commands and buffers the rest.
@@ -63,7 +67,8 @@ pub fn received<R: Role>(role: &mut R, index: ConnectionId, data: &[u8]) {
         }
         return settle_link(role, index, connection);
     }
-    // Waiting for the periodic check would let it queue more commands than its limit can answer.
+    // Check now whether the client has stopped reading. By the next periodic check, it could have
+    // queued more commands than it can get replies to within its limit.
     server.favor_if_stalled(&mut connection);
     if connection.is_ready_for_input() {
         run_received::<R, FromClient>(role, index, &mut connection, data);
@@ -174,7 +179,8 @@ pub fn run_kept<R: Role, S: CommandSource<R>>(
         }
         *connection.input_mut() = input;
     }
-    // This logs the last writes. A long command's input has been freed by now.
+    // This logs the last writes. It comes after freeing a long command's input, so that the input
+    // and its copy in the log do not use memory at the same time.
     role.handle(ServiceEvent::InputRan);
 }
 
@@ -192,7 +198,8 @@ fn settle_link<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<C
 /// resumes receiving, schedules its output, and returns it to the connection table.
 fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
     let waiting_bytes = connection.input().len();
-    // Input that waits only for its turn is bounded by the pause below.
+    // Input that waits only for the next iteration does not count against the limit, because the
+    // pause below bounds it.
     let unrun_bytes = if connection.wait() == Wait::NextIteration { 0 } else { waiting_bytes };
     let pending_bytes = unrun_bytes + connection.session().queued_bytes();
     if pending_bytes > role.server().settings().query_buffer_bytes_max {

@@ -36,8 +36,9 @@ impl Maintenance {
     /// maintenance overdue by more than 100 ms. Called before an iteration runs its input.
     pub(crate) fn note_freeze<R: Role>(&self, role: &mut R) {
         const NOTABLE_US: u64 = 100_000;
-        // The iteration's time is from before the poll, in which the process may have been stopped.
-        // Timeouts need that older time, so the next iteration reports such a freeze again.
+        // The process may have been stopped during the poll, which the iteration's cached time
+        // would not show, so read the clock again. Timeouts need the cached time, so it is left
+        // alone, and the next iteration reports such a freeze again.
         let now_us = ringfort_net::clock::monotonic_us();
         if now_us > self.due_us + NOTABLE_US && self.due_us > 0 {
             role.server_mut().clock_mut().refresh_wall_clock();
@@ -113,6 +114,7 @@ impl Maintenance {
     }
 }
 
+/// Samples the worker's rates. The first call also records its memory at startup.
 fn measure<R: Role>(server: &mut Server<R>) {
     let counters = &server.shared().workers[server.id()];
     if counters.startup_bytes.load(Relaxed) == 0 {

@@ -155,7 +155,8 @@ fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
             tasks.poll();
         }
         let role = &mut *handle.borrow_mut();
-        // A pipeline of commands that run as tasks would otherwise run to its end here.
+        // A pipeline of commands that run as tasks would run to its end in this loop and delay all
+        // other clients. So connections are resumed only until the time budget is used up.
         if repeating_since.is_none_or(|since| Ticks::now().since_ns(since) < BUDGET_NS) {
             run_resumed(role);
         }

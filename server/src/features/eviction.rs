@@ -31,7 +31,7 @@ pub fn evict_clients<R: Role>(role: &mut R) {
 
 /// Evicts clients on all workers, and returns once the rest fit `maxmemory-clients`.
 pub async fn enforce_client_limit<R: Role>(worker: &Handle<R>) {
-    // Workers publish nothing while there is no limit.
+    // The published sums are stale if the limit has just been set, so all workers measure first.
     on_all_workers(worker, |role| drop(measure_and_publish(role.server_mut()))).await;
     let mut next = Some(worker.borrow().server().id());
     while let Some(id) = next {
@@ -144,7 +144,8 @@ pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>)
     connection.set_measured_bytes(connection.measured_bytes() + grown);
     let workers = &server.shared().workers;
     workers[server.id()].clients_bytes.fetch_add(grown as u64, Relaxed);
-    // Otherwise another worker would mistake one of its own clients for the largest.
+    // Publish the client's size too, or another worker would mistake one of its own clients for the
+    // largest.
     workers[server.id()]
         .largest_client_bytes
         .fetch_max(connection.measured_bytes() as u64, Release);

@@ -1,4 +1,5 @@
-//! Starts and ends a worker's holds, and makes its clients wait for them.
+//! Starts and ends a worker's holds, and makes its clients wait for them. A hold is a temporary ban
+//! on some [`Actions`], such as that of CLIENT PAUSE on writes.
 
 use ringfort_commands::table::Command;
 
@@ -19,10 +20,12 @@ pub fn start<R: Role>(role: &mut R, cause: Cause, until_ms: u64) {
     role.handle(ServiceEvent::HoldsChanged);
 }
 
+/// Ends one hold with this cause on this worker, if there is one.
 pub fn end<R: Role>(role: &mut R, cause: Cause) {
     end_where(role, |own, _| own == cause);
 }
 
+/// Ends the holds whose time limit has passed.
 pub(crate) fn end_due<R: Role>(role: &mut R) {
     let now_ms = role.server().now().mono_ms();
     while end_where(role, |_, end_ms| end_ms <= now_ms) {}
@@ -34,8 +37,9 @@ fn end_where<R: Role>(role: &mut R, is_over: impl Fn(Cause, u64) -> bool) -> boo
     if !holds.end(is_over) {
         return false;
     }
-    // After a failover, a retry would fail with READONLY. A sentinel prevents that with a pause of
-    // its own, which lasts until it has disconnected the clients.
+    // After a failover, a retried write would fail with READONLY. A sentinel prevents that with a
+    // pause of its own, which lasts until it has disconnected the clients. So clients retry only if
+    // the set of paused actions has changed.
     if holds.paused() != paused {
         retry_waiters(role);
     }
@@ -65,9 +69,9 @@ pub fn wait<R: Role>(role: &mut R, index: ConnectionId) -> Flow {
     role.server_mut().suspend(index, Wait::Paused, changed)
 }
 
-/// Closes the paused clients that have left, so that their commands do not run long after they have
-/// given up. The event loop notices that by itself only while it still receives from a client, which
-/// it stops doing behind a large command.
+/// Closes the paused clients that have disconnected, or their commands would run long after they
+/// have given up. The event loop notices a disconnect only while it receives from the client, and
+/// receiving pauses once much input is waiting.
 pub(crate) fn close_departed<R: Role>(role: &mut R) {
     let server = role.server();
     if server.holds().paused().is_empty() {

@@ -59,8 +59,8 @@ impl MonitoringData {
         let worker = &http_client.client.worker;
         let workers = figures.add_process(worker.borrow().server());
         let slow_entries = if http_client.is_page() { SLOW_ENTRIES } else { 1 };
-        // Visit the workers in sequence, so that each merges its own part and none does all the
-        // work.
+        // Merging all statistics on one worker would delay its clients, so each worker in sequence
+        // merges its own part.
         for to in 0..workers {
             next_iteration().await;
             figures =

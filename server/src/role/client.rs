@@ -67,8 +67,7 @@ impl<R: Role> Client<R> {
         bytes
     }
 
-    /// Returns the means to send the reply in parts. Not for a command inside a transaction or
-    /// script.
+    /// Returns a sender for a reply in parts. It must not be used inside a transaction or script.
     pub fn long_reply(&self) -> LongReply<R> {
         LongReply {
             worker: Rc::clone(&self.worker),
@@ -77,6 +76,7 @@ impl<R: Role> Client<R> {
         }
     }
 
+    /// Encodes an error reply, and counts it in the error statistics.
     pub fn error(&self, error: Error) -> Vec<u8> {
         self.worker.borrow_mut().server_mut().command_stats_mut().error(error.0.as_bytes());
         self.reply(|reply| reply.error(&error))

@@ -58,7 +58,8 @@ impl<T> Fact<T> {
 /// unchanged value writes to nothing that workers share.
 pub struct FactReader<T>(RefCell<Option<LocalVersion<T>>>);
 
-/// A version whose clones change only a counter of their own worker.
+/// A version that is cheap to clone. Cloning the `Arc` would write to a reference count that all
+/// workers use, so each worker wraps it in an `Rc`.
 pub type LocalVersion<T> = Rc<Arc<Version<T>>>;
 
 impl<T> Default for FactReader<T> {

@@ -12,8 +12,9 @@ use crate::connection::id::ConnectionId;
 use crate::connection::session::ReplyMode;
 use crate::connection::state::Connection;
 
-/// How long a part waits for a client to which limits apply. It then joins the unsent output, so
-/// that the limits can close a client that has stopped reading.
+/// How long a part waits for a client that has an output or memory limit. Waiting forever would
+/// hide the reply from those limits, so the part then joins the unsent output, and the limits can
+/// close a client that has stopped reading.
 const PATIENCE_US: u64 = 10_000;
 
 /// A client whose socket makes no progress for this long has stopped reading. TCP reveals reads
@@ -31,7 +32,8 @@ pub struct LongReply<R: Role> {
 }
 
 impl<R: Role> LongReply<R> {
-    /// Sends the next bytes of the reply. Returns `false` if no client wants them.
+    /// Sends the next bytes of the reply. Returns `false` if the connection has closed or wants no
+    /// reply.
     pub async fn send(&self, bytes: &[u8]) -> bool {
         self.send_paced(bytes, 0, |_| ()).await
     }
@@ -46,7 +48,8 @@ impl<R: Role> LongReply<R> {
     ) -> bool {
         let Some(is_limited) = self.begin() else { return false };
         let part_bytes = self.worker.borrow().server().settings().reply_part_bytes();
-        // With limits, the parts soon join the output, and count there.
+        // With limits, the parts soon join the output and are counted there, so counting them here
+        // would count them twice.
         let waiting_bytes = if is_limited { 0 } else { (bytes.len() + source_bytes) as isize };
         self.charge(waiting_bytes);
         for part in bytes.chunks(part_bytes) {
@@ -151,7 +154,8 @@ impl<R: Role> LongReply<R> {
         connection.hold_future_pushes();
         connection.set_mid_reply(true);
         let mut connection = server.take_connection(self.index)?;
-        // A client may write its whole pipeline before it reads.
+        // A client may write its whole pipeline before it reads, and would deadlock if receiving
+        // stayed paused.
         connection.pause_receiving(server.sockets_mut(), false);
         server.mark_dirty(self.index, &mut connection);
         let settings = server.settings();

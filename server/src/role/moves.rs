@@ -67,7 +67,7 @@ impl<R: Service> Server<R> {
         }
         let slot = connection.slot();
         let is_idle = connection.is_idle();
-        // Repeated, because the end of a wait resumes receiving.
+        // The end of a wait resumes receiving, so the socket is paused again on every attempt.
         self.sockets_mut().pause(slot);
         if !is_idle || self.connections().is_resumed(index) {
             return true;

@@ -46,6 +46,7 @@ use crate::support::warning_limiter::WarningLimiter;
 /// A condition that a task waits for; see [`crate::conditions`].
 pub(crate) type Condition<R> = Rc<dyn Fn(&mut R) -> bool>;
 
+/// The part of a worker that every role has: sockets, connections, tasks and statistics.
 pub struct Server<R: Service> {
     id: usize,
     workers: usize,
@@ -67,7 +68,7 @@ pub struct Server<R: Service> {
     handshakes: Handshakes,
     tls_warnings: WarningLimiter,
     calls: Calls,
-    /// Each with the number of the call that it finishes.
+    /// The conditions that tasks wait for, each with the number of the call that it finishes.
     conditions: Vec<(u64, Condition<R>)>,
     /// The async tasks that were spawned on this worker but not polled yet.
     new_tasks: Vec<Task>,
@@ -638,7 +639,8 @@ impl<R: Service> Server<R> {
         self.command_stats.track_latency = self.settings.latency_tracking;
     }
 
-    /// Returns the bytes allocated by the process. Only this worker's share is exactly current.
+    /// Returns the bytes allocated by the process. The other workers' parts are as of their last
+    /// iteration.
     pub fn memory_bytes(&self) -> u64 {
         self.publish_memory();
         self.shared.memory_bytes()

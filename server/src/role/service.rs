@@ -108,7 +108,7 @@ pub struct IndexSummary {
     pub name: String,
     pub documents: usize,
     pub memory_bytes: usize,
-    /// The share of the existing keys that have been indexed, while their scan is running.
+    /// The fraction of the existing keys that have been indexed, while their scan is running.
     pub scanned: Option<f64>,
     /// How often a key could not be indexed.
     pub failures: u64,
@@ -173,8 +173,8 @@ pub trait Service: Peers {
         prepared: &Self::Prepared,
     ) -> Flow;
 
-    /// Like [`Service::route`], for a command that has taken the slow path of the checks. Every command
-    /// for which [`Service::may_refuse`] is true does.
+    /// Like [`Service::route`], for a command that has taken the slow path of the checks. That
+    /// includes every command for which [`Service::may_refuse`] is true.
     fn route_checked(
         &mut self,
         index: ConnectionId,
@@ -198,8 +198,8 @@ pub trait Service: Peers {
         None
     }
 
-    /// Gives a subscriber the messages that must precede the reply to `command`. Returns how it waits,
-    /// if some are not ready yet.
+    /// Gives a subscriber the messages that must precede the reply to `command`. If some are not
+    /// ready yet, returns the flow with which the connection waits for them.
     fn catch_up_subscriber(
         &mut self,
         _index: ConnectionId,

@@ -62,9 +62,9 @@ impl Steps {
         }
     }
 
-    /// Calls `inspect` for each of the worker's connections, yielding periodically. Connections that
-    /// open or close meanwhile may be missed, and so may those that move, unless the caller has
-    /// [blocked](crate::ServerShared::block_moves) that.
+    /// Calls `inspect` for each of the worker's connections, yielding periodically. Connections
+    /// that open or close meanwhile may be missed, and so may those that move, unless the caller
+    /// has [blocked](crate::ServerShared::block_moves) that.
     pub async fn each_connection<R: Role>(
         &mut self,
         worker: &Handle<R>,
@@ -124,7 +124,7 @@ pub async fn blocking<R: Scheduler, T: Send + 'static>(
     Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
 }
 
-/// Returns the executor, from which work that computes on another thread needs a turn.
+/// Returns the executor, which issues the permits to compute on another thread.
 pub fn executor<R: Role>(worker: &Handle<R>) -> Arc<Executor> {
     Arc::clone(&worker.borrow().server().shared().executor)
 }

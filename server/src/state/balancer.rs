@@ -20,7 +20,8 @@ pub(crate) const PERIOD_US: u64 = 100_000;
 
 /// Below this fraction of a CPU, a merge saves too little.
 const MERGED_BUSY_MIN: f64 = 0.1;
-/// The limit on the sum of two merged loads. The result is lower, because it has fewer wake-ups.
+/// The limit on the sum of two merged loads. It exceeds one CPU, because the merged worker has
+/// fewer wake-ups and so needs less than the sum.
 const MERGED_BUSY_MAX: f64 = 1.1;
 /// A worker is merged only if its mean time from a wake-up to the next sleep is shorter than this.
 const MERGED_RUN_US_MAX: f64 = 150.0;
@@ -29,7 +30,8 @@ const MERGED_RUN_US_MAX: f64 = 150.0;
 /// until requests queue up, more of them only make each wake-up serve more.
 const SATURATED_BUSY_MIN: f64 = 0.9;
 const SATURATED_RUN_US_MIN: f64 = 200.0;
-/// A worker that has to share its CPU is never very busy, but its runs are even longer.
+/// A worker that competes with other threads for its CPU never looks very busy, even when it cannot
+/// keep up. It counts as saturated at this lower load if it runs much longer without a sleep.
 const STARVED_BUSY_MIN: f64 = 0.3;
 const STARVED_RUN_US_MIN: f64 = 5000.0;
 
@@ -41,14 +43,16 @@ const SPARE_MIN: f64 = 0.25;
 const BACKOFF_US_MIN: u64 = 1_000_000;
 const BACKOFF_US_MAX: u64 = 64_000_000;
 
-/// The limit on the sum of the loads in a gathering. Much of it is the cost of the conflicts.
+/// The limit on the sum of the loads in a gathering. It far exceeds one CPU, because much of that
+/// load is the cost of the lock conflicts, which gathering removes.
 const GATHERED_BUSY_MAX: f64 = 1.9;
 
 /// A gathering has failed if the rate of commands falls below this fraction of the earlier one.
 const GATHERED_RATE_MIN: f64 = 0.85;
 
-/// After this time, a saturated worker passes gathered clients on again. They may have other keys by
-/// then, and otherwise soon return.
+/// Gathered clients may move on to other keys, and would then overload one worker for nothing. So
+/// after this time a saturated worker passes them on again. If they still collide, they are soon
+/// gathered again.
 const GATHERED_US: u64 = 5_000_000;
 
 /// A worker's load in one period.
@@ -78,7 +82,7 @@ impl Load {
         period_us: u64,
         at_us: u64,
     ) -> Load {
-        // CONFIG RESETSTAT lowers the counters.
+        // CONFIG RESETSTAT lowers the counters, so the difference saturates at zero.
         let growth = |of: fn(&ServerStats) -> u64| of(after).saturating_sub(of(before)) as f64;
         let sleeps = growth(|stats| stats.sleeps);
         let spins = growth(|stats| stats.spins_fruitful);
@@ -141,7 +145,8 @@ pub(crate) struct Balancer {
 impl Balancer {
     /// Returns the moves to start now. `loads` has each worker's last period.
     pub(crate) fn plan(&mut self, loads: &[Load], now_us: u64) -> Vec<Order> {
-        // A worker with an old load is stuck in a long command. It can neither give nor take.
+        // A worker with an old load is stuck in a long command, so no clients move from it or to
+        // it.
         let oldest_us = self.settled_us.max(now_us.saturating_sub(2 * PERIOD_US));
         let mut workers: Vec<(usize, Load)> =
             loads.iter().copied().enumerate().filter(|(_, load)| load.at_us >= oldest_us).collect();

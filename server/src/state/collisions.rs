@@ -5,11 +5,12 @@ use ringfort_store::number_set::{NUMBERS_MAX, NumberSet};
 
 use crate::connection::id::ConnectionId;
 
-/// A period's first waits are a large enough sample.
+/// The number of waits that are recorded per period. The first ones are a large enough sample.
 const WAITS_MAX: usize = 1024;
 
-/// A stripe is contested if it has caused this many waits in one period, and this share of all. A
-/// preempted holder causes a burst too, but only one wait per client.
+/// A stripe is contested if it has caused this many waits in one period, and this fraction of all
+/// waits. A preempted lock holder causes a burst of waits too, but only one per client, so the
+/// clients must also have waited twice on average.
 const CONTESTED_WAITS_MIN: usize = 16;
 const CONTESTED_FRACTION_MIN: f64 = 0.1;
 

@@ -1,5 +1,6 @@
-//! Answers "may this happen now?". A **hold** has a cause, and one table says which actions each
-//! cause forbids. Code that is about to perform an action asks [`Causes::forbidding`].
+//! Decides whether an action may happen now. A **hold** is a temporary ban on some actions, such as
+//! that of CLIENT PAUSE on writes. Each hold has a [`Cause`], and one table says which [`Actions`]
+//! each cause forbids. Code that is about to perform an action asks [`Causes::forbidding`].
 //!
 //! The holds of a worker ([`Holds`]) make an action wait. Those of the whole node, which the engine
 //! keeps, make a command fail.
@@ -16,39 +17,46 @@ bitflags::bitflags! {
         const PING = 1 << 1;
         /// A command on keys or functions.
         const READ = 1 << 2;
-        /// One that may change them, such as a script.
+        /// A command that may change keys or functions, such as a script.
         const CHANGE = 1 << 3;
-        /// One that certainly does.
+        /// A command with the `write` flag.
         const WRITE = 1 << 4;
         /// A command that is replicated, but uses no data.
         const PUBLISH = 1 << 5;
-        /// A command without the `stale` flag, without `loading`, and with `no_async_loading`.
+        /// A command without the `stale` flag.
         const FRESH_DATA = 1 << 6;
+        /// A command without the `loading` flag.
         const LOADED_DATA = 1 << 7;
+        /// A command with the `no_async_loading` flag.
         const FINAL_DATA = 1 << 8;
-        /// CLUSTER subcommands that count or list keys, that deliver them, and that assign slots.
+        /// A CLUSTER subcommand that counts or lists keys.
         const SLOT_READ = 1 << 9;
+        /// A CLUSTER subcommand that delivers keys.
         const SLOT_TRANSFER = 1 << 10;
+        /// A CLUSTER subcommand that assigns slots.
         const SLOT_CHANGE = 1 << 11;
-        /// An error reply for the node's state, which may be about to change.
+        /// Refusing a command because of the node's state. If that state is about to change, the
+        /// client is better off waiting.
         const REFUSAL = 1 << 12;
         /// Referring a client to the primary, which may still be a replica and send it back.
         const REDIRECT = 1 << 13;
         /// Expiry and eviction.
         const EXPIRY = 1 << 14;
-        /// Appending a PING or another command of the node's own to the replication log. A failover
-        /// and an operator compare offsets, and a shutdown stores one.
+        /// Appending a PING or another command of the node's own to the replication log. That would
+        /// move the offset while a failover or an operator compares it, or after a shutdown has
+        /// stored it.
         const APPEND = 1 << 15;
         /// Appending the request for acknowledgements with which a shutdown begins.
         const LAST_APPEND = 1 << 16;
-        /// Deleting a slot's keys for a command, and in the background.
+        /// Deleting a slot's keys for a command.
         const SLOT_FLUSH = 1 << 17;
+        /// Deleting a slot's keys in the background.
         const SLOT_CLEANUP = 1 << 18;
         /// Storing the keys of a slot that is being imported.
         const IMPORT = 1 << 19;
         /// Starting a command of the primary's stream.
         const STREAM = 1 << 20;
-        /// The same, unless the link is ending and only has to apply what has arrived.
+        /// Like `STREAM`, except on a link that is ending and only has to apply what has arrived.
         const STREAM_INTAKE = 1 << 21;
         /// A write on a replica that is not part of the primary's stream.
         const LOCAL_WRITE = 1 << 22;
@@ -56,11 +64,12 @@ bitflags::bitflags! {
         const SCRIPT_KEYS = 1 << 23;
         /// Acknowledging a write that has already run.
         const ACKNOWLEDGEMENT = 1 << 24;
+        /// Answering a sentinel's PING.
         const SENTINEL_PING = 1 << 25;
         /// Starting a script or transaction again, which would delay the hold's work once more.
         const RESTART = 1 << 26;
 
-        /// What every pause of clients forbids.
+        /// The actions that every pause of clients forbids.
         const WRITES = Self::CHANGE.bits() | Self::EXPIRY.bits();
         const ALL_WRITES = Self::WRITES.bits() | Self::PUBLISH.bits() | Self::SLOT_TRANSFER.bits();
         const READS = Self::READ.bits() | Self::SLOT_READ.bits();
@@ -98,9 +107,11 @@ causes! {
     Unsaved => [WRITE, PING];
     /// The AOF cannot be written or synced.
     Unwritten => [WRITE, PING];
+    /// Fewer replicas are up to date than `min-replicas-to-write` requires.
     FewReplicas => [WRITE];
     /// A synchronous primary could not commit a write.
     NoQuorum => [WRITE];
+    /// The node is a read-only replica.
     ReadOnly => [WRITE];
     /// A replica's data is not a state that its primary has had.
     Inconsistent => [FRESH_DATA];
@@ -114,15 +125,17 @@ causes! {
     Unelected => [READS, WRITE, SLOT_TRANSFER, SLOT_CHANGE];
     /// The node is a replica, so it must notice its clients' writes, and may redirect them.
     Replica => [];
-    /// It is a replica in a synchronous shard, whose data must match its log.
+    /// The node is a replica in a synchronous shard, whose data must match its log.
     Member => [LOCAL_WRITE];
     /// A suspended script that cannot restart may need the keys that have expired since it began.
     FrozenClock => [EXPIRY];
     /// A script has exceeded `busy-reply-threshold`.
     Busy => [SCRIPT_KEYS];
-    /// A sentinel has been told so, and may be replacing this node.
+    /// A sentinel has been told that a script is busy, and may be replacing this node. A write that
+    /// is acknowledged now could be lost.
     BusyForSentinels => [ACKNOWLEDGEMENT];
-    /// The sentinels must promote another member of the synchronous shard.
+    /// The node pretends to have failed, so that the sentinels promote another member of its
+    /// synchronous shard.
     LooksFailed => [SENTINEL_PING];
 
     // The holds of a worker.
@@ -130,7 +143,8 @@ causes! {
     ClientPauseAll => [ALL_WRITES, APPEND, READS, COMMAND] as "client_pause";
     Failover => [ALL_WRITES, APPEND, LAST_APPEND, SLOT_FLUSH, SLOT_CLEANUP, REDIRECT]
         as "failover_in_progress";
-    /// The final files must have every write, and end where the log does.
+    /// The node is shutting down. Its final files must have every write, and end where the log
+    /// does.
     Shutdown => [ALL_WRITES, APPEND, SLOT_CLEANUP, IMPORT] as "shutdown_in_progress";
     /// The node was frozen, and its cluster may have replaced it meanwhile.
     Doubt => [ALL_WRITES] as "role_unconfirmed";
@@ -139,16 +153,19 @@ causes! {
     /// Slots are being handed over. Transfers continue, or two nodes that migrate slots to each
     /// other would each wait for the other.
     SlotMove => [WRITES, PUBLISH] as "slot_migration_in_progress";
-    /// The target may accept writes now, so a synchronous primary's reads could be stale.
+    /// The target of a slot migration may accept writes now, so a synchronous primary's reads could
+    /// be stale.
     SlotGrant => [WRITES, READ] as "slot_migration_in_progress";
     /// A replica replaces its data, which may be quick enough to spare clients a LOADING error.
     Replacing => [WRITES, LOADED_DATA] as "loading";
     Promotion => [ALL_WRITES, RESTART] as "failover_in_progress";
     /// The cluster has promoted this replica, which would still redirect to the former primary.
     Takeover => [ALL_WRITES, READS, REFUSAL, RESTART] as "failover_in_progress";
-    /// A transaction has unlocked in order to change the node's role or its cluster.
+    /// A transaction has released its locks to change the node's role or its cluster. Other
+    /// clients' writes would land in the middle of it.
     Transaction => [ALL_WRITES];
-    /// A quorum or an election is often only a moment away.
+    /// The node lacks a quorum, or has yet to win its election. That often takes only a moment, so
+    /// clients wait instead of getting an error.
     AwaitingQuorum => [WRITES, REFUSAL] as "awaiting_quorum";
     AwaitingElection => [WRITES, READS, REFUSAL] as "awaiting_quorum";
     /// Deletions could not be committed, and would keep their slots from being read.
@@ -233,13 +250,13 @@ impl Causes {
     }
 }
 
-/// The holds of one worker. Each cause ends only its own, so that CLIENT UNPAUSE cannot let a write
-/// through before the final save.
+/// The holds of one worker. With a single pause flag, CLIENT UNPAUSE could let a write through
+/// before a shutdown's final save. So each cause has its own hold, which only that cause ends.
 #[derive(Debug, Default)]
 pub struct Holds {
     active: Vec<Hold>,
     causes: Causes,
-    /// What clients may not do. Cached, because every command checks it.
+    /// The actions that clients must wait for. Cached, because every command checks it.
     paused: Actions,
     /// Makes the paused connections repeat their commands.
     pub(crate) changed: Signal,
@@ -263,8 +280,11 @@ impl Holds {
         self.paused
     }
 
-    /// Starts or extends a hold. Causes that tasks may have at the same time count their holds. As
-    /// in Redis, two CLIENT PAUSEs become one, with the stricter mode and the later end.
+    /// Starts a hold, or extends the one with the same cause.
+    ///
+    /// Several tasks can have a `Transaction` or `FrozenDataset` hold at once, and the first to
+    /// finish must not end the others' holds, so each gets its own. As in Redis, two CLIENT PAUSEs
+    /// become one, with the stricter mode and the later end.
     pub(crate) fn start(&mut self, cause: Cause, until_ms: u64) {
         let extends = |active: Cause| match cause {
             Cause::Transaction | Cause::FrozenDataset => false,
@@ -353,7 +373,7 @@ mod tests {
         assert_eq!(holds.strictest(300), None);
     }
 
-    /// A task that is about to write asks only about this action.
+    /// A task that is about to write checks only `CHANGE`, so every pause must forbid that action.
     #[test]
     fn every_pause_forbids_changes() {
         for Rule { cause, forbidden, .. } in &TABLE[Cause::ClientPause as usize..] {

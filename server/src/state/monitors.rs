@@ -7,9 +7,11 @@ use crate::connection::id::ConnectionId;
 use crate::state::shared::ServerShared;
 use crate::support::mutex::lock;
 
-/// A worker with this many bytes of queued lines is behind, or with 1/32 of `maxmemory` if that is
-/// less, because the lines count against it. One long command can cause that, so its monitors are
-/// disconnected only once another worker has added [`EXCESS_BYTES_MAX`] more.
+/// A worker is behind if more than this many bytes of lines are queued for it. The lines count
+/// against `maxmemory`, so the threshold is 1/32 of that if it is less.
+///
+/// One long command can put a worker behind for a moment, so its monitors are disconnected only
+/// once another worker has added [`EXCESS_BYTES_MAX`] more.
 const LINES_BYTES_MAX: usize = 64 << 20;
 const MAXMEMORY_DIVISOR: usize = 32;
 const EXCESS_BYTES_MAX: usize = 1 << 20;
@@ -21,7 +23,8 @@ pub(crate) struct Monitors {
     /// For each worker, whether it has yet to be notified of queued lines.
     unnotified: Vec<bool>,
     unnotified_count: usize,
-    /// For each worker, the bytes that this one has queued since it fell behind.
+    /// For each receiving worker, the bytes that this worker has queued since the receiver fell
+    /// behind.
     excess_bytes: Vec<usize>,
 }
 

@@ -49,6 +49,7 @@ pub struct HttpSettings {
     pub hosts: Vec<String>,
 }
 
+/// The value of `http-enabled`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Enabled {
     /// HTTP metrics and the dashboard are served only while the default user needs no password.
@@ -58,6 +59,7 @@ pub enum Enabled {
     Never,
 }
 
+/// One worker's copy of the configuration that concerns clients.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub maxclients: usize,

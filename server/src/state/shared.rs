@@ -48,6 +48,7 @@ pub(crate) struct HttpRequests {
     pub forbidden: Mutex<WarningLimiter>,
 }
 
+/// The counters, limits and resources that all workers of a process use to serve clients.
 #[derive(Debug)]
 pub struct ServerShared {
     pub workers: Vec<WorkerCounters>,

@@ -6,9 +6,10 @@
 //! `maxmemory-clients` if that is more. Only one client per worker gets this allowance at a time,
 //! and none if `maxmemory` is set, where it would cause evictions.
 //!
-//! A paused client's input is still received, because it may not read before it has written its whole
-//! pipeline. That input must not escape `client-output-buffer-limit`. Beyond half of the hard limit
-//! the commands therefore run, as in Redis, and their replies count against it.
+//! A paused client's input is still received, because the client may not read before it has written
+//! its whole pipeline. Piling up commands instead of replies would let it escape
+//! `client-output-buffer-limit`. So once its input exceeds half of the hard limit, the commands
+//! run, as in Redis, and their replies count against that limit.
 
 use ringfort_net::Sockets;
 
@@ -131,7 +132,8 @@ impl StalledClients {
 #[cold]
 fn paused_input_bytes_max<R: Peers>(connection: &Connection<R>, settings: &Settings) -> usize {
     match settings.output_limit(connection).hard_bytes {
-        // Nothing would bound the replies, which can be far larger than their commands.
+        // Without a hard limit, nothing would bound the replies, which can be far larger than their
+        // commands. So the client stays paused.
         0 => usize::MAX,
         bytes => (bytes / 2).max(OUTPUT_PAUSE_BYTES),
     }

@@ -1,9 +1,9 @@
 //! The client connections that are on their way to another worker.
 //!
-//! An operation on the clients of all workers, such as CLIENT KILL or an ACL change, must meet each
-//! client exactly once. It therefore holds a [`MoveBlock`], during which no client leaves a worker,
-//! and each worker admits its arrivals before it does its part. Neither side ever waits: a move that
-//! finds a block is given up.
+//! An operation on the clients of all workers, such as CLIENT KILL or an ACL change, could miss a
+//! moving client or see it twice. It therefore holds a [`MoveBlock`], during which no client leaves
+//! a worker, and each worker admits its arrivals before it does its part. Neither side ever waits:
+//! a move that finds a block is given up.
 
 use std::sync::{Arc, Mutex};
 

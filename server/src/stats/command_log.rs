@@ -64,8 +64,9 @@ pub(crate) type EntryId = (CommandLogKind, u64);
 pub struct CommandLogs {
     /// The entries of each [`CommandLogKind`], newest first.
     logs: [VecDeque<CommandLogEntry>; 3],
-    /// The entries that still lack their client's address, each with the client's ID. A connection
-    /// is out of the connection table while its commands run.
+    /// The entries that still lack their client's address, each with the client's ID. The address
+    /// cannot be looked up at once, because a connection is out of the table while its commands
+    /// run.
     unnamed: Vec<(EntryId, u64)>,
 }
 

@@ -23,8 +23,8 @@ pub struct CommandCounter {
     pub histogram: Vec<u64>,
 }
 
-/// The number of distinct error codes from which only [`SERVER_ERROR_CODES`] get a new counter, so
-/// that scripts cannot exhaust memory.
+/// Scripts can invent error codes, and a counter for each could exhaust memory. Beyond this many
+/// codes, only [`SERVER_ERROR_CODES`] get a new counter.
 const ERROR_CODES_MAX: usize = 128;
 
 /// The counter for the errors whose code has none of its own. The name is Valkey's.

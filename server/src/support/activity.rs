@@ -6,10 +6,10 @@
 //! sleeps, which is cheaper than spinning and does no harm. Nor does spinning pay off between long
 //! transfers, next to which a wake-up is short.
 //!
-//! The windows also identify a **bulk sender** that shares its worker with senders of small requests.
-//! Their requests would wait while the kernel copies all that it has sent, so it is read in steps.
+//! The windows also identify a **bulk sender** on a worker whose other clients send small requests.
+//! Those would wait while the kernel copies all of the bulk sender's data, so it is read in steps.
 
-/// What [`Activity`] keeps for each connection.
+/// The state that [`Activity`] keeps for each connection.
 #[derive(Debug, Default)]
 pub struct ConnectionActivity {
     /// The window in which the connection was last counted.
@@ -25,6 +25,7 @@ pub struct Activity {
     /// connection remembers the window in which it was last counted.
     window: u32,
     started_us: u64,
+    /// The number of active connections in the current window. `last` is that of the previous one.
     counted: u32,
     last: u32,
     /// The last window with input from a connection that has not filled a buffer recently.

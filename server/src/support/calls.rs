@@ -54,9 +54,11 @@ impl<T> Calls<T> {
         self.end(number, Some(result))
     }
 
-    /// Has `may_end` decide at the moment when call `number` is finished or times out. If it
-    /// refuses, the call stays pending. It is for a wait that another worker can end too: leaving
-    /// the decision to the woken task would let that worker win after the call has ended.
+    /// Lets `may_end` decide whether call `number` ends, at the moment when it is finished or times
+    /// out. If it returns false, the call stays pending.
+    ///
+    /// This is for a wait that another worker can end too. If the woken task decided later, that
+    /// worker could still win after the call has ended.
     pub fn end_only_if(&mut self, number: u64, may_end: impl Fn() -> bool + 'static) {
         if let Some(call) = self.waiting.get(&number) {
             call.borrow_mut().may_end = Some(Box::new(may_end));

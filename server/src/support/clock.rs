@@ -9,7 +9,8 @@ pub struct Now {
     /// ([`Clock::refresh_wall_clock`]). A transaction or script keeps its own copy.
     pub wall_ms: i64,
     /// Microseconds of the monotonic clock at the start of the event loop iteration. Timeouts
-    /// depend on it: a slow command must not make a peer look silent whose input is still unread.
+    /// depend on it. If it advanced during a slow command, a peer whose input is still unread would
+    /// look silent.
     pub mono_us: u64,
 }
 

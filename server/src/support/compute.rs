@@ -1,12 +1,13 @@
 //! Bounds the threads that compute in the background: long commands, queries and indexing.
 //!
-//! Work waits for its turn ([`ComputePermit`]), and then gets a thread of its own. A pool of
-//! fixed size would not do, because a long read keeps its thread while it waits for its client.
+//! Work waits for a [`ComputePermit`], and then gets a thread of its own. A pool of fixed size
+//! would not do, because a long read keeps its thread while it waits for its client.
 //!
-//! Each [`Work`] has one turn of its own, so that no kind can stop another. The rest are shared.
+//! One kind of [`Work`] could take all permits and starve the others, so each kind has one reserved
+//! permit. The rest are shared.
 //!
-//! A long read whose reply is paced by its client gives its turn back, but keeps its thread. It
-//! holds a [`Reader`] for that.
+//! A long read whose reply is paced by its client releases its permit, but keeps its thread. It
+//! holds a [`Reader`] for that, which bounds the number of such threads.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -47,13 +48,14 @@ pub struct Reader {
     is_stalled: bool,
 }
 
-/// What a long read needs before it copies its values.
+/// The permits that a long read needs before it copies its values.
 pub struct ReadPermit {
     pub turn: ComputePermit,
-    /// `None` if all are held for clients that have stopped reading.
+    /// `None` if all readers are held for clients that have stopped reading.
     pub reader: Option<Reader>,
 }
 
+/// Issues the permits for background computation. All workers use the same one.
 #[derive(Debug)]
 pub struct Executor {
     own: [Arc<Semaphore>; 3],
@@ -61,7 +63,7 @@ pub struct Executor {
     readers: Arc<Semaphore>,
     /// The number of readers whose clients have stopped reading.
     stalled: watch::Sender<usize>,
-    /// The working memory of the long commands that have a turn.
+    /// The working memory of the long commands that have a permit.
     pub memory: Account,
 }
 
@@ -78,20 +80,20 @@ impl Executor {
         }
     }
 
-    /// Returns a turn, if one is free and no other work is waiting for it.
+    /// Returns a permit, if one is free and no other work is waiting for it.
     pub fn try_turn(&self, work: Work) -> Option<ComputePermit> {
         let permit = try_acquire(&self.own[work as usize]).or_else(|| try_acquire(&self.shared))?;
         Some(ComputePermit { _permit: permit, _memory: None })
     }
 
-    /// Waits for a turn, after the earlier work of the same kind.
+    /// Waits for a permit, after the earlier work of the same kind.
     pub async fn turn(&self, work: Work) -> ComputePermit {
         let own = pin!(acquire(&self.own[work as usize]));
         let shared = pin!(acquire(&self.shared));
         ComputePermit { _permit: select(own, shared).await.factor_first().0, _memory: None }
     }
 
-    /// Waits for a long command's `memory`, if that is limited, and then for its turn.
+    /// Waits for a long command's `memory`, if that is limited, and then for its permit.
     pub async fn command_turn(&self, memory: Option<WorkingMemory>) -> ComputePermit {
         let mut reserved = None;
         if let Some(WorkingMemory { bytes, limit_bytes }) = memory {
@@ -100,7 +102,8 @@ impl Executor {
         ComputePermit { _memory: reserved, ..self.turn(Work::Command).await }
     }
 
-    /// Waits for a reader, unless none may ever be free, and then for a turn.
+    /// Waits for a [`Reader`], and then for a permit. If the clients of all readers have stopped
+    /// reading, none may ever be free, so the read continues without one.
     pub async fn read_turn(&self, memory: Option<WorkingMemory>) -> ReadPermit {
         let mut stalled = self.stalled.subscribe();
         let all_stalled = async move {

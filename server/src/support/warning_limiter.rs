@@ -14,6 +14,7 @@ pub(crate) struct WarningLimiter {
 }
 
 impl WarningLimiter {
+    /// Returns whether `reason` is to be logged as a warning now, and records that it was.
     pub(crate) fn should_warn(&mut self, reason: &str, now_ms: u64) -> bool {
         if now_ms >= self.until_ms {
             *self = WarningLimiter { warned_reasons: Vec::new(), until_ms: now_ms + PERIOD_MS };

@@ -25,8 +25,10 @@ impl<R: Peers> Connection<R> {
     }
 
     /// Whether the connection is in the middle of an argument that is best received with
-    /// [`Connection::receive_long_argument`]. A command beyond the query buffer limit of
-    /// `bytes_max` is not, because it could arrive at once and escape the limit.
+    /// [`Connection::receive_long_argument`].
+    ///
+    /// Read that way, a command longer than the query buffer limit, `bytes_max`, could arrive whole
+    /// and run before the limit is checked. Such a command is therefore excluded.
     #[inline]
     pub(crate) fn awaits_long_argument(&self, bytes_max: usize) -> bool {
         let wanted = self.parser.wanted();
@@ -160,7 +162,7 @@ impl<R: Peers> Connection<R> {
         self.blocked_on.take().map(u64::from)
     }
 
-    /// Like [`Connection::end_blocking`], before the client has got what it waits for.
+    /// Like [`Connection::end_blocking`], but ends the wait early, and records `how` for the reply.
     #[must_use = "the caller completes the wait"]
     pub fn unblock(&mut self, how: Unblock) -> Option<u64> {
         self.end_blocking().inspect(|_| self.unblocked = Some(how))

@@ -52,13 +52,15 @@ impl<R: Peers> Connection<R> {
         {
             return self.push_buffer().extend_from_slice(push);
         }
-        // The last byte is copied, because an empty buffer means that there is no output.
+        // An empty buffer would be mistaken for having no output, so the last byte is copied into
+        // it.
         let last = push.len() - 1;
         self.insertions.get_or_insert_default().push(self.output.len(), push.slice(..last));
         self.output.push(push[last]);
     }
 
-    /// Whether the reply buffer is sent as it is. Otherwise it may be truncated or moved first.
+    /// Returns whether long strings may be sent by reference. Their offsets would become wrong if
+    /// the reply buffer were truncated or moved before it is sent.
     fn takes_insertions(&self) -> bool {
         self.kind.is_client()
             && self.session.reply_mode == ReplyMode::On
@@ -120,7 +122,8 @@ impl<R: Peers> Connection<R> {
         self.output.capacity()
     }
 
-    /// Takes the long strings that the last reply in the reply buffer has left out.
+    /// Takes over the long strings that the last reply refers to instead of containing them. They
+    /// are copied into the reply buffer if they cannot be sent by reference.
     #[cold]
     pub fn take_insertions(&mut self, insertions: &mut Insertions) {
         if self.takes_insertions() {
@@ -136,7 +139,7 @@ impl<R: Peers> Connection<R> {
         self.insertions = None;
     }
 
-    /// Takes the long strings that the output leaves out, when its send begins.
+    /// Takes the long strings that are to be sent by reference, when the output's send begins.
     #[inline]
     pub fn take_sent_insertions(&mut self) -> Option<Insertions> {
         self.insertions
@@ -253,8 +256,8 @@ impl<R: Peers> Connection<R> {
         self.acknowledges_writes
     }
 
-    /// Records that the client runs a command which WAIT must wait for if it `may_write`, and whose
-    /// reply must wait for the AOF if it `writes`.
+    /// Records that the client runs a command. If it `may_write`, a later WAIT must cover it. If it
+    /// `writes`, its reply must wait for the AOF.
     #[inline]
     pub fn note_writes(&mut self, may_write: bool, writes: bool) {
         self.has_written |= may_write;

@@ -58,7 +58,8 @@ impl<R: Peers> Connection<R> {
             && self.pending_replies.count() == 0
     }
 
-    /// The connection must be movable and idle.
+    /// Returns the state that another worker needs to continue serving the client. The connection
+    /// must be movable and idle, because its output and its wait are dropped.
     pub(crate) fn into_portable(self) -> PortableClient {
         PortableClient {
             commands: self.started_commands(),

@@ -105,7 +105,8 @@ impl<R: Peers> Connection<R> {
     ) {
         self.input_bytes += bytes as u64;
         self.active_ms = now_ms;
-        // A replica must keep up with its primary, whatever its clients do.
+        // Reading in steps slows a connection down, and a replica must keep up with its primary
+        // whatever its clients do. So only clients are read in steps.
         if activity.note_received(&mut self.activity, bytes) && self.kind.is_client() {
             sockets.read_in_steps(self.slot);
             ringfort_heap::avoid_next_huge_fault();
@@ -128,16 +129,19 @@ impl<R: Peers> Connection<R> {
         self.measured_bytes = bytes;
     }
 
+    /// Returns the connection's memory that counts against `maxmemory`. Only clients are charged.
     pub fn charge(&self) -> Charge {
         if !self.kind.is_client() {
             return Charge::default();
         }
         let mut bytes = size_of_val(self) + self.session.memory_bytes();
-        // A server that runs one command at a time would have left deferred input in the kernel.
+        // Input that the server has postponed is not charged, or it would cause evictions. A server
+        // that runs one command at a time would have left that input in the kernel.
         if !self.wait.defers_input() {
             bytes += self.input.capacity();
         }
-        // Invalidations can be larger than the evicted keys, so each eviction would cause others.
+        // Invalidations can be larger than the evicted keys, so charging them would make each
+        // eviction cause others. Output that contains any is not charged.
         if !self.invalidations().is_some_and(Invalidations::are_unsent) {
             let held_bytes = self.held_pushes.as_deref().map_or(0, Vec::capacity);
             bytes += self.output.capacity() + self.sending_capacity as usize + held_bytes;
@@ -158,7 +162,8 @@ impl<R: Peers> Connection<R> {
             replace(&mut self.charged_referenced_bytes, charge.referenced_bytes as u32) as usize;
     }
 
-    /// Returns the memory of the messages or the incomplete command of a client that has stalled.
+    /// Returns the memory held for a client that has been inactive for 200 ms: a subscriber's
+    /// unsent messages, or another client's incomplete command.
     pub fn stalled_bytes(&self, now_ms: u64) -> usize {
         const STALL_MS: u64 = 200;
         if !self.kind.is_client() || now_ms < self.active_ms + STALL_MS {
