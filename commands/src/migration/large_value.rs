@@ -2,7 +2,7 @@
 //! neither node blocks for long.
 //!
 //! The elements of a list, set, sorted set or hash are sent as the commands that add them. Streams
-//! and hashes with field TTLs cannot be expressed that way, so each is sent as one RESTORE payload.
+//! and extensions cannot be expressed that way, so each is sent as one RESTORE payload.
 
 use std::borrow::Cow;
 
@@ -12,11 +12,17 @@ use ringfort_resp::encode::write_command;
 use ringfort_resp::text::score;
 use ringfort_store::rdb::slices::{self, Slices};
 use ringfort_store::rdb::value::type_byte_of;
+use ringfort_store::rdb::version::VALKEY_80;
 use ringfort_store::rdb::{Format, Input, dump, length, string};
-use ringfort_store::{EntryRef, garbage};
+use ringfort_store::{EntryRef, Type, garbage};
 
 /// RDB version 9, the last one that writes collections element by element.
 const BY_ELEMENT: Format = Format { version: 9, compress: false };
+
+/// The format that writes each field of a hash with its own expiry time, which is negative for none.
+const WITH_FIELD_TIMES: Format = Format { version: VALKEY_80, compress: false };
+
+const OURS: &str = "the slice is valid RDB written by this node";
 
 pub(super) struct LargeValueExport {
     key: Box<[u8]>,
@@ -28,6 +34,7 @@ pub(super) struct LargeValueExport {
 enum ExportForm {
     Text { bytes: Bytes, sent: usize },
     Elements { slices: Box<dyn Slices>, verb: &'static [u8] },
+    FieldsWithTimes { slices: Box<dyn Slices> },
     Whole { slices: Box<dyn Slices>, body: Vec<u8>, version: u16 },
 }
 
@@ -41,6 +48,9 @@ impl LargeValueExport {
             (None, Some(verb)) => {
                 ExportForm::Elements { slices: slices::hold(&value, BY_ELEMENT, bytes_min)?, verb }
             }
+            (None, None) if value.value_type() == Type::Hash => ExportForm::FieldsWithTimes {
+                slices: slices::hold(&value, WITH_FIELD_TIMES, bytes_min)?,
+            },
             (None, None) => {
                 let format = dump::format_of(&value, recreate::FORMAT);
                 let slices = slices::hold(&value, format, bytes_min)?;
@@ -76,6 +86,15 @@ impl LargeValueExport {
                 write_elements(out, verb, key, &written, is_first);
                 is_last
             }
+            ExportForm::FieldsWithTimes { slices } => {
+                if is_first {
+                    write_command(out, [&b"DEL"[..], key].into_iter());
+                }
+                let mut written = Vec::new();
+                let is_last = slices.write_some(&mut written, bytes_max);
+                write_fields(out, key, &written, is_first);
+                is_last
+            }
             ExportForm::Whole { slices, body, version } => {
                 let is_last = slices.write_some(body, bytes_max);
                 if is_last {
@@ -96,7 +115,7 @@ impl Drop for LargeValueExport {
     fn drop(&mut self) {
         let nothing = ExportForm::Text { bytes: Bytes::new(), sent: 0 };
         match std::mem::replace(&mut self.value, nothing) {
-            ExportForm::Elements { slices, .. } | ExportForm::Whole { slices, .. } => {
+            ExportForm::Elements { slices, .. } | ExportForm::FieldsWithTimes { slices } | ExportForm::Whole { slices, .. } => {
                 garbage::discard(slices)
             }
             ExportForm::Text { .. } => {}
@@ -108,7 +127,6 @@ impl Drop for LargeValueExport {
 /// `key`. `slice` holds RDB-encoded elements that this node wrote. If `is_first` is set, it starts
 /// with the element count, which is skipped.
 fn write_elements(out: &mut Vec<u8>, verb: &[u8], key: &[u8], slice: &[u8], is_first: bool) {
-    const OURS: &str = "the slice is valid RDB written by this node";
     let mut input = Input::new(slice);
     if is_first {
         length::parse(&mut input).expect(OURS);
@@ -124,5 +142,25 @@ fn write_elements(out: &mut Vec<u8>, verb: &[u8], key: &[u8], slice: &[u8], is_f
     }
     if parts.len() > 2 {
         write_command(out, parts.iter().map(|part| &**part));
+    }
+}
+
+/// Like [`write_elements`], for the fields of a hash in the format [`WITH_FIELD_TIMES`]. Each TTL
+/// follows its field directly, so that no part of the stream leaves a field without it.
+fn write_fields(out: &mut Vec<u8>, key: &[u8], slice: &[u8], is_first: bool) {
+    let mut input = Input::new(slice);
+    if is_first {
+        length::parse(&mut input).expect(OURS);
+    }
+    let mut digits = itoa::Buffer::new();
+    while input.position() < slice.len() {
+        let name = string::parse_bytes(&mut input).expect(OURS);
+        let value = string::parse_bytes(&mut input).expect(OURS);
+        let expire_at = i64::from_le_bytes(input.array().expect(OURS));
+        write_command(out, [&b"HSET"[..], key, &name, &value].into_iter());
+        if expire_at >= 0 {
+            let time = digits.format(expire_at).as_bytes();
+            write_command(out, [&b"HPEXPIREAT"[..], key, time, b"FIELDS", b"1", &name].into_iter());
+        }
     }
 }

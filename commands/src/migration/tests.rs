@@ -185,6 +185,31 @@ fn the_sweep_ends_under_continuous_writes() {
     assert!(departure.has_passed(&mark.expect("the sweep has ended")));
 }
 
+/// Regression: a large hash with field TTLs is sent in parts, and keeps its TTLs.
+#[test]
+fn a_hash_with_field_ttls_migrates_in_parts() {
+    const PART_BYTES: usize = 1000;
+    let mut source = TestKeyspace::default();
+    for number in 0..5000 {
+        source.run(&format!("HSET hash field:{number} value:{number}"));
+    }
+    source.run("HPEXPIRE hash 5000 FIELDS 2 field:7 field:4000");
+    let mut departure = SlotExporter::new(Slot::all().collect(), 1, PART_BYTES);
+    while !departure.is_swept() {
+        departure.sweep(&source.keyspace, 100);
+    }
+    let mut target = TestKeyspace::default();
+    let mut arrival = SlotImporter::new(&mut target.keyspace);
+    while let Some(commands) = departure.take(0, PART_BYTES) {
+        assert!(commands.len() < 10 * PART_BYTES);
+        import(&mut arrival, &commands, source.now + 10_000).unwrap();
+    }
+    arrival.settle(&mut target.keyspace);
+    assert_eq!(source.contents(), target.contents());
+    let times = "HPEXPIRETIME hash FIELDS 3 field:7 field:8 field:4000";
+    assert_eq!(source.run(times), target.run(times));
+}
+
 #[test]
 fn import_rejects_invalid_and_non_key_commands() {
     let mut home = TestKeyspace::default();
