@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_resp::Value;
+use ringfort_resp::{RemoteError, Value};
 
 use super::action::{CallPurpose, GroupsOutput};
 use super::record::Group;
@@ -65,7 +65,7 @@ impl Census {
     pub fn handle_page(&mut self, now_ms: u64, group: Group, reply: Option<&Value>) {
         let scan = self.scans.entry(group).or_default();
         scan.is_asked = false;
-        let Some(reply) = reply else {
+        let Some(reply) = reply.filter(|reply| !is_temporary_error(reply)) else {
             scan.rests_until_ms = now_ms + RETRY_MS;
             return;
         };
@@ -100,4 +100,21 @@ impl Census {
     pub fn divided_slots(&self) -> usize {
         self.keys.values().filter(|counts| counts.len() > 1).count()
     }
+}
+
+/// Taking such an error for a refusal of SCAN would hide the group's keys.
+fn is_temporary_error(reply: &Value) -> bool {
+    use RemoteError::{Busy, Loading, PrimaryDown};
+    let Value::Error(text) = reply else { return false };
+    matches!(RemoteError::of(text), Busy | Loading | PrimaryDown)
+}
+
+#[test]
+fn a_group_that_is_loading_is_scanned_again() {
+    let group = Group::new(0).unwrap();
+    let mut census = Census::default();
+    census.handle_page(0, group, Some(&Value::Error(b"LOADING the dataset"[..].into())));
+    assert!(!census.scans[&group].is_done);
+    census.handle_page(0, group, Some(&Value::Error(b"NOPERM no SCAN"[..].into())));
+    assert!(census.scans[&group].is_done);
 }
