@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use ringfort_collections::Limits;
 use ringfort_core::propagation::recreate::{self, restore, verb_of};
 use ringfort_resp::encode::write_command;
 use ringfort_resp::text::score;
@@ -14,7 +15,7 @@ use ringfort_store::rdb::slices::{self, Slices};
 use ringfort_store::rdb::value::type_byte_of;
 use ringfort_store::rdb::version::VALKEY_80;
 use ringfort_store::rdb::{Format, Input, dump, length, string};
-use ringfort_store::{EntryRef, Type, garbage};
+use ringfort_store::{EntryRef, Type, Value, garbage};
 
 /// RDB version 9, the last one that writes collections element by element.
 const BY_ELEMENT: Format = Format { version: 9, compress: false };
@@ -48,7 +49,7 @@ impl LargeValueExport {
             (None, Some(verb)) => {
                 ExportForm::Elements { slices: slices::hold(&value, BY_ELEMENT, bytes_min)?, verb }
             }
-            (None, None) if value.value_type() == Type::Hash => ExportForm::FieldsWithTimes {
+            (None, None) if has_room_for_field_times(&value) => ExportForm::FieldsWithTimes {
                 slices: slices::hold(&value, WITH_FIELD_TIMES, bytes_min)?,
             },
             (None, None) => {
@@ -115,12 +116,19 @@ impl Drop for LargeValueExport {
     fn drop(&mut self) {
         let nothing = ExportForm::Text { bytes: Bytes::new(), sent: 0 };
         match std::mem::replace(&mut self.value, nothing) {
-            ExportForm::Elements { slices, .. } | ExportForm::FieldsWithTimes { slices } | ExportForm::Whole { slices, .. } => {
-                garbage::discard(slices)
-            }
+            ExportForm::Elements { slices, .. }
+            | ExportForm::FieldsWithTimes { slices }
+            | ExportForm::Whole { slices, .. } => garbage::discard(slices),
             ExportForm::Text { .. } => {}
         }
     }
+}
+
+/// Whether `value` is a hash on which HPEXPIREAT cannot fail. That needs room to rewrite the whole
+/// hash, in addition to the fields that it has rewritten before.
+fn has_room_for_field_times(value: &Value) -> bool {
+    value.value_type() == Type::Hash
+        && value.arena_bytes() < Limits::default().collection_bytes_max / 8
 }
 
 /// Appends to `out` the command `verb` (such as RPUSH or ZADD) that adds the elements in `slice` to
