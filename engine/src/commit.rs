@@ -155,7 +155,10 @@ fn append<'p, I: Runs<'p>>(
     let mut next = 0;
     for joined in propagated.joined() {
         log.append_propagated(bytes_of(next..joined.start));
-        log.append_transaction(joined.len(), bytes_of(joined.clone()));
+        match propagated.guarded(joined.clone()) {
+            Some(guarded) => log.append_transaction(guarded.len(), guarded.runs()),
+            None => log.append_transaction(joined.len(), bytes_of(joined.clone())),
+        };
         next = joined.end;
     }
     log.append_propagated(bytes_of(next..propagated.len()));
