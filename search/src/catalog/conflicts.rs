@@ -114,8 +114,10 @@ impl<'a> Claim<'a> {
         }
         let name = self.item.text();
         let catalog = &self.shard.catalog;
+        let was_sent =
+            |lineage: Lineage| catalog.recipients.may_include(other.shard, lineage.id, shards);
         catalog.aliases[name] == other.shard.catalog.aliases[name]
-            || is_later && catalog.recipients.may_include(other.shard, shards)
+            || is_later && self.lineage.is_some_and(was_sent)
     }
 }
 

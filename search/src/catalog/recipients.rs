@@ -38,15 +38,23 @@ impl Recipients {
         self.0.extend(&other.0);
     }
 
-    /// Whether the change may have been sent to `shard`, which is one of the fleet's `shards`.
-    pub(super) fn may_include(&self, shard: &Shard, shards: &[Shard]) -> bool {
-        let Some(address) = shard.address else { return true };
-        if self.0.is_empty() || self.0.contains(&hash_of(address)) {
+    fn includes(&self, shard: &Shard) -> bool {
+        shard.address.is_some_and(|address| self.0.contains(&hash_of(address)))
+    }
+
+    /// Whether a change of the lineage `id` may have been sent to `shard`, one of these `shards`.
+    ///
+    /// A failover changes a shard's address, and another coordinator may know it by another name.
+    /// So any shard may have been a recipient, unless more shards know the lineage than were.
+    pub(super) fn may_include(&self, shard: &Shard, id: u64, shards: &[Shard]) -> bool {
+        if shard.address.is_none() || self.0.is_empty() || self.includes(shard) {
             return true;
         }
-        // Another coordinator may know the same shards by other names.
-        let mut addresses = shards.iter().filter_map(|shard| shard.address);
-        self.0.len() == shards.len() && !addresses.any(|other| self.0.contains(&hash_of(other)))
+        let knows_lineage = |shard: &&Shard| {
+            shard.catalog.tombstones.contains_key(&id) || shard.catalog.has_lineage(id)
+        };
+        let owners = shards.iter().filter(|shard| shard.owns_slots());
+        owners.filter(knows_lineage).count() <= self.0.len()
     }
 }
 
@@ -66,6 +74,10 @@ impl Catalog {
     /// Call this after [`Catalog::share_last_change`].
     pub fn set_recipients(&mut self, recipients: Recipients) {
         self.recipients = recipients;
+    }
+
+    fn has_lineage(&self, id: u64) -> bool {
+        self.lineages.values().any(|lineage| lineage.id == id)
     }
 }
 
@@ -93,19 +105,20 @@ pub(super) fn dropped_lineages(shards: &[Shard]) -> BTreeSet<u64> {
     shards.iter().flat_map(|shard| shard.catalog.tombstones.keys().copied()).collect()
 }
 
-/// Whether the shards that still have the lineage `id` have missed its drop. A failover changes a
-/// shard's address, so it also suffices that they are fewer than those that have dropped it.
+/// Whether the shards that still have the lineage `id` have missed its drop. It suffices that they
+/// are fewer than those that have dropped it.
 fn was_missed(id: u64, shards: &[Shard]) -> bool {
     let mut droppers = Vec::new();
     let mut keepers = Vec::new();
     for shard in shards.iter().filter(|shard| shard.owns_slots()) {
         if shard.catalog.tombstones.contains_key(&id) {
             droppers.push(&shard.catalog.recipients);
-        } else if shard.catalog.lineages.values().any(|lineage| lineage.id == id) {
+        } else if shard.catalog.has_lineage(id) {
             keepers.push(shard);
         }
     }
-    let was_sent_to =
-        |keeper: &Shard| droppers.iter().any(|recipients| recipients.may_include(keeper, shards));
+    let was_sent_to = |keeper: &Shard| {
+        droppers.iter().any(|recipients| recipients.may_include(keeper, id, shards))
+    };
     droppers.len() > keepers.len() || keepers.into_iter().any(was_sent_to)
 }

@@ -203,3 +203,21 @@ fn an_alias_does_not_replace_an_index_of_its_name() {
     join(&mut servers);
     assert!(servers[1].has_field("j", "foreign") && !servers[1].is_disputed("i"));
 }
+
+/// Regression: a replica that has missed changes must get them after a failover, also if only one
+/// other shard has them, and if an empty shard has been added meanwhile.
+#[test]
+fn a_promoted_replica_does_not_undo_the_changes_of_two_shards() {
+    for has_new_shard in [false, true] {
+        let [stale, mut other] = fleet();
+        other.define("FT.ALIASUPDATE alias j", &["a:1", "b:1"]);
+        other.define("FT.DROPINDEX i", &["a:1", "b:1"]);
+        let mut servers = vec![Server { address: "replica:1", keys: 50, ..stale }, other];
+        servers.extend(has_new_shard.then(|| server("new:1", 0, &[])));
+        join(&mut servers);
+        for server in &servers {
+            assert!(!server.has_field("i", "own"), "{}", server.address);
+            assert!(server.has_field("alias", "next") && !server.is_disputed("alias"));
+        }
+    }
+}
