@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::recipients::Recipients;
 use super::{Catalog, Stamp};
 
-/// A shard that has missed more drops than this brings the oldest of those items back.
-const TOMBSTONES_MAX: usize = 256;
+/// Earlier drops are [inferred](super::recipients::infer_forgotten_drops) from the versions.
+pub(super) const TOMBSTONES_MAX: usize = 256;
 
 /// The name of an index, alias or dictionary.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

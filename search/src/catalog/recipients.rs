@@ -10,6 +10,7 @@ use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Catalog;
+use super::merge::TOMBSTONES_MAX;
 use super::reconcile::Shard;
 
 /// The hashes of the addresses that a change was sent to. It is empty if those are unknown, as they
@@ -66,7 +67,7 @@ impl fmt::Display for Recipients {
 }
 
 impl Catalog {
-    /// The shards that the last change was sent to. They are not covered by the stamp.
+    /// The shards that the last change was sent to, and those merged since. The stamp ignores them.
     pub fn recipients(&self) -> &Recipients {
         &self.recipients
     }
@@ -78,6 +79,40 @@ impl Catalog {
 
     fn has_lineage(&self, id: u64) -> bool {
         self.lineages.values().any(|lineage| lineage.id == id)
+    }
+
+    /// Returns the version of the oldest tombstone, if earlier ones may have been removed.
+    fn oldest_remembered_drop(&self) -> Option<u64> {
+        let oldest = self.tombstones.values().min().copied();
+        oldest.filter(|_| self.tombstones.len() >= TOMBSTONES_MAX)
+    }
+}
+
+/// Restores the tombstones that a shard needs whose catalog is older than all remaining ones.
+///
+/// If its last change also went to another shard, that one had the same lineages then. So those
+/// that no recent catalog has any longer have been dropped since.
+pub(super) fn infer_forgotten_drops(shards: &mut [Shard]) {
+    let version_of = |shard: &Shard| shard.catalog.stamp().version;
+    for at in 0..shards.len() {
+        let current = &shards[at];
+        let Some(oldest) = current.catalog.oldest_remembered_drop() else { continue };
+        let is_recent = |shard: &&Shard| version_of(shard) >= oldest;
+        let mut inferred = Vec::new();
+        for stale in shards.iter().filter(|shard| !is_recent(shard)) {
+            if !stale.catalog.recipients.includes(current) {
+                continue;
+            }
+            for lineage in stale.catalog.lineages.values() {
+                let mut recent = shards.iter().filter(is_recent);
+                if !recent.any(|shard| shard.catalog.has_lineage(lineage.id)) {
+                    inferred.push((lineage.id, version_of(stale)));
+                }
+            }
+        }
+        for (id, version) in inferred {
+            shards[at].catalog.tombstones.entry(id).or_insert(version);
+        }
     }
 }
 

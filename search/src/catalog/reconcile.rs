@@ -14,7 +14,9 @@ use ringfort_sort::ColdSort;
 use super::conflicts::{self, Disputes};
 use super::encoding::Format;
 use super::recent::SharedChange;
-use super::recipients::{dropped_lineages, forget_foreign_drops};
+use super::recipients::{
+    Recipients, dropped_lineages, forget_foreign_drops, infer_forgotten_drops,
+};
 use super::{Catalog, Stamp};
 
 /// A shard's reply to _FT.CATALOG.
@@ -187,6 +189,7 @@ fn decode(reports: &[Report]) -> Result<Vec<Shard<'_>>, Error> {
 /// would not refuse its queries, so the definition of the shard with more keys then remains.
 fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
     let mut shards = reported.to_vec();
+    infer_forgotten_drops(&mut shards);
     forget_foreign_drops(&mut shards);
     let dropped = dropped_lineages(&shards);
     let disputes = match format {
@@ -195,6 +198,8 @@ fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
     };
     let catalogs: Vec<_> = shards.iter().map(|shard| &shard.catalog).collect();
     let mut merged = Catalog::merged(&catalogs);
+    let addresses = shards.iter().filter_map(|shard| shard.address).map(str::to_owned);
+    merged.recipients.add(&Recipients::of(&addresses.collect()));
     disputes.mark(&mut merged);
     for shard in reported.iter().filter(|shard| shard.owns_slots()) {
         merged.add_words_of(&shard.catalog, &dropped);

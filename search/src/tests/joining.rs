@@ -221,3 +221,23 @@ fn a_promoted_replica_does_not_undo_the_changes_of_two_shards() {
         }
     }
 }
+
+/// Regression: a drop must stay final for a shard that has missed more drops than are remembered.
+#[test]
+fn a_shard_with_old_files_does_not_bring_a_dropped_index_back() {
+    const BOTH: [&str; 2] = ["a:1", "b:1"];
+    let [stale, mut live] = fleet();
+    live.define("FT.DROPINDEX i", &BOTH);
+    for _ in 0..300 {
+        live.define("FT.CREATE brief SCHEMA t TAG", &BOTH);
+        live.define("FT.DROPINDEX brief", &BOTH);
+    }
+    let mut stranger = server("c:1", 5, &[]);
+    stranger.define("FT.CREATE k SCHEMA foreign TEXT", &["c:1"]);
+    let mut servers = [stale, live, stranger];
+    join(&mut servers);
+    for server in &servers {
+        assert!(!server.has_field("i", "own"), "{}", server.address);
+        assert!(server.has_field("j", "next") && server.has_field("k", "foreign"));
+    }
+}
