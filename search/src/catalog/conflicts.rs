@@ -225,13 +225,20 @@ fn into_sides<'a>(claims: Vec<Claim<'a>>, shards: &[Shard]) -> Vec<Side<'a>> {
 }
 
 impl Catalog {
-    /// Adds the synonyms and dictionary words that `other` has under unrelated lineages, unless
-    /// those are `dropped`.
-    pub(super) fn add_words_of(&mut self, other: &Catalog, dropped: &BTreeSet<u64>) {
+    /// Adds the synonyms and dictionary words that `other` has under unrelated or `united`
+    /// lineages, unless those are `dropped`.
+    pub(super) fn add_words_of(
+        &mut self,
+        other: &Catalog,
+        dropped: &BTreeSet<u64>,
+        united: &BTreeSet<u64>,
+    ) {
         for item in other.items() {
             let id = other.lineages.get(&item).map(|lineage| lineage.id);
             let own_id = self.lineages.get(&item).map(|lineage| lineage.id);
-            let is_related = id.is_some_and(|id| own_id == Some(id) || dropped.contains(&id));
+            let is_related = id.is_some_and(|id| {
+                own_id == Some(id) && !united.contains(&id) || dropped.contains(&id)
+            });
             if is_related || !self.has(&item) || self.disputed.contains(&item) {
                 continue;
             }

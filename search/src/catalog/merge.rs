@@ -170,7 +170,7 @@ impl Catalog {
             && self.indexes[name].definition.extends(&other.indexes[name].definition)
     }
 
-    fn copy_item(&mut self, item: Item, source: &Catalog) {
+    pub(super) fn copy_item(&mut self, item: Item, source: &Catalog) {
         let name = item.text();
         match item.kind {
             ItemKind::Index => {
@@ -300,7 +300,7 @@ impl Catalog {
     }
 
     /// Both catalogs must have the item.
-    fn has_same(&self, item: &Item, other: &Catalog) -> bool {
+    pub(super) fn has_same(&self, item: &Item, other: &Catalog) -> bool {
         let name = item.text();
         match item.kind {
             ItemKind::Index => {

@@ -1,6 +1,7 @@
 //! Everything that is defined for search, and the commands that change it.
 
 mod conflicts;
+mod copies;
 mod encoding;
 pub mod installation;
 pub mod merge;

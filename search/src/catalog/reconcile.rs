@@ -17,7 +17,7 @@ use super::recent::SharedChange;
 use super::recipients::{
     Recipients, dropped_lineages, forget_foreign_drops, infer_forgotten_drops,
 };
-use super::{Catalog, Stamp};
+use super::{Catalog, Stamp, copies};
 
 /// A shard's reply to _FT.CATALOG.
 pub struct Report {
@@ -192,6 +192,7 @@ fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
     infer_forgotten_drops(&mut shards);
     forget_foreign_drops(&mut shards);
     let dropped = dropped_lineages(&shards);
+    let united = copies::settle(&mut shards);
     let disputes = match format {
         Format::Disputes => conflicts::settle(&mut shards),
         _ => Disputes::default(),
@@ -202,7 +203,7 @@ fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
     merged.recipients.add(&Recipients::of(&addresses.collect()));
     disputes.mark(&mut merged);
     for shard in reported.iter().filter(|shard| shard.owns_slots()) {
-        merged.add_words_of(&shard.catalog, &dropped);
+        merged.add_words_of(&shard.catalog, &dropped, &united);
     }
     merged.share(seed);
     // Reusing the stamp spares the shards that are up to date an installation.

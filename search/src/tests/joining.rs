@@ -241,3 +241,59 @@ fn a_shard_with_old_files_does_not_bring_a_dropped_index_back() {
         assert!(server.has_field("j", "next") && server.has_field("k", "foreign"));
     }
 }
+
+/// Returns two shards with a dictionary, and a copy of the first that has been changed elsewhere.
+fn fleet_and_copy(has_coordinator: bool) -> [Server; 3] {
+    let mut servers = fleet();
+    for server in &mut servers {
+        server.define("FT.DICTADD d one two", &["a:1", "b:1"]);
+    }
+    let [first, second] = servers;
+    let mut copy = Server { address: "c:1", ..first.clone() };
+    for line in ["FT.DICTDEL d one", "FT.ALTER i SCHEMA ADD x TAG", "FT.SYNUPDATE i 1 big large"] {
+        if has_coordinator {
+            copy.define(line, &["c:1"]);
+        } else {
+            copy.catalog.change(&slices(&words(line)), &Origin::Trusted).unwrap();
+        }
+    }
+    [first, second, copy]
+}
+
+/// Regression: the changes of a copy of a shard must not spread to the fleet that it joins.
+#[test]
+fn a_fleet_keeps_its_fields_and_words_when_a_changed_copy_joins() {
+    for has_coordinator in [false, true] {
+        let mut servers = fleet_and_copy(has_coordinator);
+        join(&mut servers);
+        for server in &servers {
+            assert_eq!(server.catalog.dictionary(b"d").unwrap().size(), 2);
+            assert!(server.catalog.find(b"i").unwrap().synonyms.of(b"big").is_empty());
+            assert!(!server.has_field("i", "x") && !server.is_disputed("i"));
+        }
+    }
+}
+
+/// Regression: without a majority, a copy must not remove the original's words.
+#[test]
+fn one_shard_and_its_changed_copy_get_the_words_of_both() {
+    let [mut live, _, copy] = fleet_and_copy(true);
+    live.define("FT.SYNUPDATE i 2 small little", &["a:1"]);
+    let mut servers = [live, copy];
+    join(&mut servers);
+    for server in &servers {
+        assert_eq!(server.catalog.dictionary(b"d").unwrap().size(), 2);
+        let synonyms = &server.catalog.find(b"i").unwrap().synonyms;
+        assert_eq!(synonyms.of(b"big"), [b"large"]);
+        assert_eq!(synonyms.of(b"small"), [b"little"]);
+    }
+}
+
+#[test]
+fn a_promoted_replica_does_not_bring_a_deleted_word_back() {
+    let [stale, mut other, _] = fleet_and_copy(false);
+    other.define("FT.DICTDEL d one", &["a:1", "b:1"]);
+    let mut servers = [Server { address: "replica:1", ..stale }, other];
+    join(&mut servers);
+    assert_eq!(servers[0].catalog.dictionary(b"d").unwrap().size(), 1);
+}
