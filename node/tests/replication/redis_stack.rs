@@ -213,7 +213,7 @@ fn a_file_with_an_unknown_dialect_is_refused() {
 fn valkeys_indexes_are_created_or_reported() {
     let commands = frames(&[
         "FT.CREATE plain NOSTOPWORDS WITHOFFSETS NOSTEM SCHEMA t TEXT NOSUFFIXTRIE",
-        "FT.CREATE tuned MINSTEMSIZE 6 SCHEMA t TEXT",
+        "FT.CREATE tuned MINSTEMSIZE 6 PUNCTUATION ,. SCHEMA t TEXT",
         "FT.INTERNAL_UPDATE clustered entry header",
         "HSET document t the",
         "SELECT 1",
@@ -223,7 +223,7 @@ fn valkeys_indexes_are_created_or_reported() {
     let file = [valkey_snapshot(), commands.clone()].concat();
     CheckDirectory::new()
         .check("appendonly.aof", &file)
-        .is(0, &["clustered", "elsewhere", "MINSTEMSIZE"]);
+        .is(0, &["clustered", "elsewhere", "PUNCTUATION"]);
 
     let primary = primary_with(valkey_snapshot());
     let replica = Server::Ours(2).node();
@@ -232,7 +232,7 @@ fn valkeys_indexes_are_created_or_reported() {
     for mut node in [replica, appending("always").with_file("appendonly.aof", &file).node()] {
         let found = node.connect().run("FT.SEARCH plain the NOCONTENT");
         assert_eq!(found.members()[0], Reply::Integer(1));
-        for text in ["MINSTEMSIZE is not supported", "\"clustered\"", "\"elsewhere\" in database 1"]
+        for text in ["PUNCTUATION is not supported", "\"clustered\"", "\"elsewhere\" in database 1"]
         {
             assert!(node.wait_for_log(text), "{text}");
         }

@@ -9,7 +9,7 @@ use ringfort_vectors::Space;
 use super::entries::{number_key, number_of};
 use crate::schema::{Definition, Field, FieldKind};
 use crate::source::{JsonStyle, Reader};
-use crate::text::{self, Language, STEMMED_BYTES_MIN};
+use crate::text::{self, Language};
 use crate::value::{Row, Value};
 use crate::words::shown;
 
@@ -243,7 +243,7 @@ impl Analyzer<'_> {
             return;
         }
         let mut stem = None;
-        if is_stemmed && word.len() >= STEMMED_BYTES_MIN {
+        if is_stemmed && word.len() >= self.definition.stemmed_bytes_min {
             stem = self.language.stem(&word).filter(|stem| stem[1..] != word);
         }
         let sound = if field.kind.is_phonetic() { text::sound(&word) } else { None };

@@ -31,6 +31,10 @@ const DEPTH_MAX: usize = 128;
 /// A fuzzy word has one `%` on each side for each edit that it allows.
 const FUZZY_DISTANCE_MAX: usize = 3;
 
+/// The words are split at other bytes than the definition says, so a query would find other ones.
+const OWN_PUNCTUATION: &str =
+    "ERR PUNCTUATION is not supported. To search for words, create the index again without it";
+
 /// A recursive descent parser for one query.
 pub(super) struct Parser<'a> {
     pub scanner: Scanner<'a>,
@@ -312,6 +316,9 @@ impl<'a> Parser<'a> {
         let language = self.language;
         if !language.is_supported() {
             return Err(unsupported(&format!("LANGUAGE {}", language.name())));
+        }
+        if self.definition.has_own_punctuation {
+            return Err(invalid(OWN_PUNCTUATION));
         }
         let node = |pattern, is_expanded| {
             Some(Node::from(Test::Text {

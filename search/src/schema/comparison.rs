@@ -27,6 +27,8 @@ impl Definition {
             && self.filter_text() == other.filter_text()
             && self.language == other.language
             && self.language_field == other.language_field
+            && self.stemmed_bytes_min == other.stemmed_bytes_min
+            && self.has_own_punctuation == other.has_own_punctuation
             && self.score == other.score
             && self.score_field == other.score_field
             && self.payload_field == other.payload_field

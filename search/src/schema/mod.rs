@@ -55,8 +55,10 @@ pub struct Definition {
     pub(crate) is_temporary: bool,
     /// Valkey's NOSTEM for the whole index.
     pub(crate) stems_nothing: bool,
-    /// An option of Valkey that changes how words are found, and has no effect here.
-    pub(crate) ignored_option: Option<String>,
+    /// Valkey's MINSTEMSIZE: shorter words of a document are not stemmed.
+    pub(crate) stemmed_bytes_min: usize,
+    /// Whether Valkey's PUNCTUATION splits words at other bytes than its default does.
+    pub(crate) has_own_punctuation: bool,
     pub(crate) fields: Vec<Field>,
 }
 
@@ -231,8 +233,8 @@ impl Definition {
         if self.is_temporary {
             return Err(unsupported("TEMPORARY"));
         }
-        if let Some(option) = &self.ignored_option {
-            return Err(unsupported(option));
+        if self.has_own_punctuation {
+            return Err(unsupported("PUNCTUATION"));
         }
         if !self.language.is_supported() {
             return Err(unsupported(&format!("LANGUAGE {}", self.language.name())));

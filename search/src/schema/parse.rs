@@ -7,18 +7,25 @@ use ringfort_resp::error::{Error, ErrorKind};
 
 use super::{Definition, Field, FieldKind, KeyFilter, KeyType, VectorField};
 use crate::pipeline::expression::Expression;
-use crate::text::{Language, lower_case};
+use crate::text::{Language, STEMMED_BYTES_MIN, lower_case};
 use crate::words::{Words, invalid, is, shown, unknown_argument};
 
 /// A document's entries have ten bits for the number of a field.
 const FIELDS_MAX: usize = 1024;
 
+/// The default of Valkey's PUNCTUATION.
+const VALKEY_PUNCTUATION: &[u8] = br#",.<>{}[]"':;!@#$%^&*()-+=~/\|?"#;
+
 impl Definition {
     /// Parses the arguments after the name. Also returns whether they have SKIPINITIALSCAN, which
     /// is not part of the definition.
     pub fn parse(name: &str, all: &[&[u8]]) -> Result<(Definition, bool), Error> {
-        let mut definition =
-            Definition { name: name.to_owned(), score: 1.0, ..Definition::default() };
+        let mut definition = Definition {
+            name: name.to_owned(),
+            score: 1.0,
+            stemmed_bytes_min: STEMMED_BYTES_MIN,
+            ..Definition::default()
+        };
         let mut words = Words::new(all);
         let mut skips_scan = false;
         while !words.accept("SCHEMA") {
@@ -117,9 +124,10 @@ impl Definition {
             "WITHOFFSETS" => {}
             "NOSTOPWORDS" => self.stop_words = Some(BTreeSet::new()),
             "NOSTEM" => self.stems_nothing = true,
-            "MINSTEMSIZE" | "PUNCTUATION" => {
-                words.bytes(option)?;
-                self.ignored_option = Some(option.to_owned());
+            "MINSTEMSIZE" => self.stemmed_bytes_min = words.count(option)?,
+            "PUNCTUATION" => {
+                let given = BTreeSet::from_iter(words.bytes(option)?);
+                self.has_own_punctuation = given != BTreeSet::from_iter(VALKEY_PUNCTUATION);
             }
             _ => return Err(unknown_argument(option.as_bytes())),
         }

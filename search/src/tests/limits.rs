@@ -116,3 +116,15 @@ fn a_tag_is_compared_in_full() {
     assert_eq!(fixture.run(&format!("FT.SEARCH i @g:{{{start}two}} NOCONTENT")), "1 b");
     assert_eq!(fixture.run("FT.SEARCH i @g:{*one} NOCONTENT"), "1 a");
 }
+
+/// Regression: Valkey's MINSTEMSIZE must apply, and its PUNCTUATION must not give other results.
+#[test]
+fn valkeys_text_options_apply_or_fail_the_query() {
+    let documents = ["HSET long t running g x", "HSET short t runs"];
+    let stemmed = Fixture::new("MINSTEMSIZE 6 SCHEMA t TEXT").with(&documents);
+    stemmed.check("FT.SEARCH i run NOCONTENT => 1 long");
+    Fixture::new("PUNCTUATION ,. SCHEMA t TEXT g TAG").with(&documents).check(
+        "FT.SEARCH i run NOCONTENT => -ERR PUNCTUATION is not supported. To search for words
+         FT.SEARCH i @g:{x} NOCONTENT => 1 long",
+    );
+}
