@@ -24,7 +24,7 @@ use synonyms::NODE_BYTES;
 pub(crate) use synonyms::{Synonyms, WordSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::schema::Definition;
+use crate::schema::{Definition, redis_rdb};
 use crate::text::lower_case;
 use crate::words::{Words, invalid};
 
@@ -200,7 +200,7 @@ impl Catalog {
             self.stamp.digest = xxh3_64_with_seed(word, self.stamp.digest);
         }
         self.stamp.version = self.stamp.version.saturating_add(1);
-        Ok(Outcome { index, ..outcome })
+        Ok(if outcome.index.is_empty() { Outcome { index, ..outcome } } else { outcome })
     }
 
     /// Resolves `name` if it is an alias.
@@ -213,8 +213,9 @@ impl Catalog {
         let mut outcome = Outcome::default();
         match name {
             "CREATE" => outcome.skips_scan = self.create(words, origin)?,
-            // Redis sends this with migrated slots, for an index that their target normally has.
-            "RESTORE" if matches!(origin, Origin::Trusted) => return Err(INDEX_EXISTS),
+            "RESTORE" if matches!(origin, Origin::Trusted) => {
+                outcome.index = self.restore(words)?
+            }
             "ALTER" => outcome.skips_scan = self.alter(words, origin)?,
             "DROP" | "DROPINDEX" => {
                 outcome.deletes = self.drop_index(words, name == "DROP", origin)?
@@ -239,6 +240,25 @@ impl Catalog {
         let (definition, skips_scan) = Definition::parse(name, words.rest())?;
         self.define(definition, Synonyms::default(), origin)?;
         Ok(skips_scan)
+    }
+
+    /// Creates an index that Redis sends with migrated slots, and returns its name. The target
+    /// normally has it, so an unreadable definition must not fail the migration.
+    fn restore(&mut self, words: Words) -> Result<String, Error> {
+        const LEFT_OUT: Error = Error::state("ERR the index cannot be restored");
+        let commands = redis_rdb::migrated_commands(words.rest()).map_err(|_| LEFT_OUT)?;
+        let (create, others) = commands.split_first().ok_or(LEFT_OUT)?;
+        let mut run = |command: &[Vec<u8>]| {
+            let name = String::from_utf8_lossy(&command[0]);
+            let arguments: Vec<_> = command[1..].iter().map(Vec::as_slice).collect();
+            self.run(name.trim_start_matches("FT."), Words::new(&arguments), &Origin::Trusted)
+        };
+        run(create).map_err(|_| LEFT_OUT)?;
+        for command in others {
+            // An alias that is in use here keeps its index.
+            let _ = run(command);
+        }
+        Ok(String::from_utf8_lossy(&create[1]).into_owned())
     }
 
     fn delete_alias(&mut self, mut words: Words, origin: &Origin) -> Result<(), Error> {

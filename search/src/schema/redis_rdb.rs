@@ -5,8 +5,9 @@
 
 use std::ops::RangeBounds;
 
-use ringfort_store::extension::{Fields, LoadError};
-use ringfort_store::rdb::module::VALKEY_INDEX_MODULE;
+use ringfort_store::extension::{Field, Fields, LoadError};
+use ringfort_store::rdb::Input;
+use ringfort_store::rdb::module::{VALKEY_INDEX_MODULE, parse_field};
 
 use super::vector::{ELEMENT_TYPES, METRICS};
 use crate::text::Language;
@@ -90,6 +91,21 @@ pub fn commands(
         }
     }
     Ok(reader.commands)
+}
+
+/// Like [`commands`], for the `arguments` of the FT._RESTOREIFNX that Redis sends with migrated
+/// slots: SCHEMA, the version, and one index as module data. The first command is its FT.CREATE.
+pub fn migrated_commands(arguments: &[&[u8]]) -> Result<Vec<Command>, LoadError> {
+    const UNREADABLE: LoadError = "it has a format that this version cannot read";
+    let [_, version, data] = arguments else { return Err(UNREADABLE) };
+    let version = String::from_utf8_lossy(version).parse().map_err(|_| UNREADABLE)?;
+    let count = Field::Integer(1);
+    let mut fields = vec![count];
+    let mut input = Input::new(data);
+    while input.position() < data.len() {
+        fields.extend(parse_field(&mut input).map_err(|_| UNREADABLE)?);
+    }
+    commands("ft_index0", version, &mut Fields::new(fields))
 }
 
 struct Reader<'a> {
@@ -286,9 +302,8 @@ impl Reader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_store::extension::Field;
-
     use super::*;
+    use crate::catalog::{Catalog, Origin};
     use crate::indexes::Blueprint;
 
     /// A word of `text` is an integer, a double, bytes after `=`, or else a string with a zero byte.
@@ -414,6 +429,32 @@ mod tests {
             "v VECTOR SVS-VAMANA 12 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2 GRAPH_MAX_DEGREE 32 \
              CONSTRUCTION_WINDOW_SIZE 200 SEARCH_WINDOW_SIZE 10",
         );
+    }
+
+    /// Returns the fields as Redis writes module data. Each number and length must be below 64.
+    fn module_data(text: &str) -> Vec<u8> {
+        let encoded = |field: Field| match field {
+            Field::Integer(number) => vec![2, number as u8],
+            Field::Double(number) => [&[4], &number.to_le_bytes()[..]].concat(),
+            Field::Bytes(bytes) => [&[5, bytes.len() as u8], &bytes[..]].concat(),
+        };
+        fields(text).into_iter().flat_map(encoded).collect()
+    }
+
+    /// Regression: an index that comes with migrated slots must be created, unless it exists.
+    #[test]
+    fn an_index_of_a_slot_migration_is_created_once() {
+        let data = module_data("books 0 1  n 0 2 0 0  HASH 1 p 0 0 0 0 1.0 0 0  0  1 shelf");
+        let mut catalog = Catalog::default();
+        let mut restore = |version: &str, data: &[u8]| {
+            let command: [&[u8]; 4] = [b"_FT._RESTOREIFNX", b"SCHEMA", version.as_bytes(), data];
+            catalog.change(&command, &Origin::Trusted).unwrap().index
+        };
+        assert_eq!(restore("99", &data), "");
+        assert_eq!(restore("26", &data[..data.len() - 1]), "");
+        assert_eq!(restore("26", &data), "books");
+        assert_eq!(restore("26", &data), "");
+        assert_eq!(catalog.find(b"shelf").unwrap().definition.field_named(b"n"), Some(0));
     }
 
     #[test]

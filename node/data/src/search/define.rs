@@ -12,6 +12,7 @@ use ringfort_resp::slot::slot_of;
 use ringfort_search::catalog::Catalog;
 use ringfort_search::index::{Fields, Index};
 use ringfort_search::indexes::{Blueprint, Indexes, Replacement};
+use ringfort_search::schema::redis_rdb;
 use ringfort_server::tasks::{Steps, blocking, sleep_ms};
 use ringfort_store::number_set::NumberSet;
 
@@ -131,9 +132,13 @@ pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
             delete_documents(client, call.clone(), &definition.name).await?;
         }
     }
-    if args.at(0).to_ascii_lowercase().ends_with(b"restoreifnx") && client.caller.is_primary {
+    if args.at(0).to_ascii_lowercase().ends_with(b"restoreifnx")
+        && client.caller.is_primary
+        && let Err(reason) = redis_rdb::migrated_commands(&call.words()[1..])
+    {
         ringfort_server::warning!(
-            "The definition of an index that came with migrated slots is ignored"
+            "Ignoring the definition of an index that came with migrated slots: {reason}. If this \
+             node lacks the index, create it with FT.CREATE"
         );
     }
     let outcome = update(client, |indexes| {
