@@ -413,3 +413,36 @@ fn lowering_the_limit_below_the_size_of_a_graph_keeps_keys() {
     }
     assert_is_own_nearest(&mut client, kept[0]["d:".len()..].parse().unwrap());
 }
+
+/// So large a graph is copied on another thread, and no key may be evicted for that copy.
+#[test]
+fn a_large_graph_is_compacted_at_the_limit_while_clients_write() {
+    const DOCUMENTS: usize = 26_000;
+    const REMOVED: usize = 9000;
+    let node = Node::ringfort(2);
+    let mut client = node.connect();
+    run(
+        &mut client,
+        "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT \
+         v VECTOR HNSW 10 TYPE FLOAT32 DIM 32 DISTANCE_METRIC L2 M 32 EF_CONSTRUCTION 2",
+    );
+    write(&mut client, 0..DOCUMENTS);
+    settled_bytes(&node, &mut client);
+    let graph_bytes = number(&node, "search_used_memory_vector_index");
+    config_set(&node, "maxmemory-policy", "allkeys-random");
+    leave_room(&node, 1 << 20);
+    let removals: Vec<_> =
+        (0..REMOVED).map(|number| vec!["DEL".to_owned(), format!("d:{number}")]).collect();
+    for removals in removals.chunks(500) {
+        client.pipeline(removals);
+    }
+    let mut added = 0;
+    eventually("the graph shrinks", || {
+        write(&mut client, [added]);
+        added += 1;
+        assert_eq!(count(&mut client, "*"), (DOCUMENTS - REMOVED + added) as i64);
+        (number(&node, "search_used_memory_vector_index") < graph_bytes * 9 / 10).then_some(())
+    });
+    assert_eq!(number(&node, "evicted_keys"), 0);
+    super::assert_equals_keys(&mut client);
+}

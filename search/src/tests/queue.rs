@@ -85,3 +85,54 @@ fn a_large_vector_field_is_compacted_beside_its_batches() {
     let nearest = fixture.run(r#"FT.SEARCH i "*=>[KNN 1 @v $q]" NOCONTENT PARAMS 2 q zzzz"#);
     assert_eq!(nearest, format!("1 {}", DOCUMENTS - 1));
 }
+
+/// Returns the change that gives the key `number` a vector that no other key has.
+fn own_vector(fixture: &mut Fixture, number: usize) -> Change {
+    let key = number.to_string();
+    fixture.change(&["HSET", &key, "v", &format!("{number:05}")])
+}
+
+#[test]
+fn a_large_graph_is_compacted_while_another_thread_writes() {
+    const DOCUMENTS: usize = 26_000;
+    const REMOVED: usize = 9000;
+    const REPLACED: usize = 300;
+    let options = "TYPE UINT8 DIM 5 DISTANCE_METRIC L2 M 4 EF_CONSTRUCTION 8";
+    let mut fixture = Fixture::new(&format!("SCHEMA v VECTOR HNSW 10 {options}"));
+    let index = empty_index(&fixture);
+    let apply = |changes: Vec<Change>| {
+        index.push(changes, 0, |_| true);
+        while index.work(1, || 0) {}
+        // The other thread may have queued the installation of its copy since.
+        loop {
+            if let Ok(contents) = CatchUp::default().attempt(&index) {
+                break contents;
+            }
+            index.work(1, || 0);
+        }
+    };
+    let removal = |key: usize| Change { key: key.to_string().into_bytes().into(), source: None };
+    let all = (0..DOCUMENTS).map(|number| own_vector(&mut fixture, number)).collect();
+    let vector_bytes = apply(all).statistics().vector_bytes;
+    apply((0..REMOVED).map(removal).collect());
+    assert!(index.is_compaction_due());
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| index.compact());
+        for number in 0..REPLACED {
+            let contents = apply(vec![own_vector(&mut fixture, number), removal(REMOVED + number)]);
+            assert_eq!(contents.statistics().documents, DOCUMENTS - REMOVED);
+        }
+    });
+    fixture.contents = apply(Vec::new());
+    let statistics = fixture.contents.statistics();
+    assert!(statistics.vector_bytes < vector_bytes * 9 / 10, "{}", statistics.vector_bytes);
+    assert_eq!(statistics.unlinked_vectors, 0);
+    // So wide a beam compares all vectors.
+    let query = r#"FT.SEARCH i "*=>[KNN 1 @v $q EF_RUNTIME 4000]" NOCONTENT PARAMS 2 q"#;
+    for number in [0, REPLACED - 1, REMOVED + REPLACED, DOCUMENTS - 1] {
+        assert_eq!(fixture.run(&format!("{query} {number:05}")), format!("1 {number}"));
+    }
+    // Each document knows the new number of its vector.
+    assert_eq!(apply((0..DOCUMENTS).map(removal).collect()).statistics().documents, 0);
+}
