@@ -10,6 +10,9 @@ use ringfort_commands::table::rows;
 
 use super::check;
 
+/// The prefix of the search commands that only servers send to each other.
+const INTERNAL_PREFIX: &str = "_ft.";
+
 /// Generates the Markdown command table: one row per group, and one for missing commands.
 fn generated() -> String {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -18,6 +21,9 @@ fn generated() -> String {
         let subcommands: Vec<&str> = spec.subcommands().iter().map(Spec::last_name).collect();
         known.push(spec.name.to_owned());
         known.extend(spec.subcommands().iter().map(|sub| sub.name.to_owned()));
+        if spec.name.starts_with(INTERNAL_PREFIX) {
+            continue;
+        }
         groups.entry(spec.docs.group).or_default().push(shown(spec.name, &subcommands));
     }
     let mut text = String::from("| Group | Commands |\n| --- | --- |\n");
