@@ -22,7 +22,7 @@ directives! {
         value_bytes_min: i64 = "tier-min-value-size", memory(0, LONG_MAX), 0, "64";
         /// Larger values stay in memory; at most 4mb. The tier's buffers take up to 32 times this size.
         value_bytes_max: i64 = "tier-max-value-size", memory(1 << 10, 4 << 20), IMMUTABLE, "1mb";
-        /// Moves every value to the tier at once, for tests.
+        /// Only for Ringfort's own tests. Moves every value to the tier at once.
         is_eager: bool = "tier-eager", ValueSyntax::Own, HIDDEN, "no";
     }
 }
