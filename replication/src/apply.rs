@@ -79,7 +79,8 @@ impl Planner {
     /// Starts a plan with this many `shares`, at a point where the stream has selected `database`
     /// of the node's `databases`.
     pub fn new(shares: usize, database: usize, databases: usize) -> Planner {
-        let (shares, stripes) = ((0..shares).map(|_| Vec::new()).collect(), NumberSet::default());
+        let shares = (0..shares).map(|_| Vec::new()).collect();
+        let stripes = NumberSet::default();
         let plan = Plan { shares, stripes, bytes: 0, commands: 0, database, has_own_share: false };
         Planner { plan, databases, excluded: None, has_ended: false, unit: Vec::new() }
     }
@@ -99,11 +100,14 @@ impl Planner {
     /// Extends the plan. `input` starts with the input of the earlier calls.
     pub fn extend(&mut self, input: &[u8]) {
         const BATCH_COMMANDS: usize = 64;
-        let (mut batch, mut start) = (Batch::default(), self.plan.bytes);
-        let (mut database, mut is_in_transaction) = (self.plan.database, false);
+        let mut batch = Batch::default();
+        let mut start = self.plan.bytes;
+        let mut database = self.plan.database;
+        let mut is_in_transaction = false;
         self.unit.clear();
         while !self.has_ended {
-            let (first, rest) = (start, &input[start..]);
+            let first = start;
+            let rest = &input[start..];
             batch.clear();
             // The link finds a protocol error again, and reports it.
             let _ = Parser::default().parse(rest, &Limits::NONE, BATCH_COMMANDS, &mut batch);
@@ -184,7 +188,8 @@ impl Planner {
             let run = runs.last_mut().expect("a run was just added");
             run.commands.extend_from_slice(&input[range]);
         }
-        (plan.bytes, plan.database) = (end, selected);
+        plan.bytes = end;
+        plan.database = selected;
         self.has_ended = end >= PLAN_BYTES_MAX;
     }
 
@@ -197,7 +202,8 @@ impl Planner {
 /// the middle of a plan, where the link cannot stop at the preceding command.
 #[inline]
 fn is_plain_write(command: &Command) -> bool {
-    let (spec, args) = (command.spec, &command.args);
+    let spec = command.spec;
+    let args = &command.args;
     let is_number = |at| args.at(at).first().is_some_and(u8::is_ascii_digit);
     match (spec.name, args.len()) {
         ("set", 3) => true,
@@ -261,9 +267,11 @@ mod tests {
             shares in 1..5usize,
             piece_bytes in 1..300usize,
         ) {
-            let (mut input, mut expected) = (Vec::new(), vec![Vec::new(); shares]);
+            let mut input = Vec::new();
+            let mut expected = vec![Vec::new(); shares];
             for (number, (key, database, is_wrapped)) in writes.into_iter().enumerate() {
-                let (select, write) = (format!("SELECT {database}"), format!("SET {key} {number}"));
+                let select = format!("SELECT {database}");
+                let write = format!("SET {key} {number}");
                 let lines = ["MULTI", &select, &write, "EXEC"];
                 input.extend(encode(if is_wrapped { &lines } else { &lines[1..3] }));
                 let share = slot_of(key.to_string().as_bytes()).stripe() % shares;

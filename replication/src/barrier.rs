@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_read_overtakes_a_write_that_waits_for_the_aof() {
-        let (mut barrier, mut sent) = (holding(&[(1, WRITE), (2, READ)]), Vec::new());
+        let mut barrier = holding(&[(1, WRITE), (2, READ)]);
+        let mut sent = Vec::new();
         assert_eq!(barrier.release_committed(2, 0, |it| sent.push(it)), 1);
         assert_eq!(barrier.release_committed(2, 0, |it| sent.push(it)), 0);
         barrier.release_written(1, |it| sent.push(it));
@@ -170,9 +171,12 @@ mod tests {
             let mut barrier = OutputBarrier::<u64>::default();
             // The ID, the required written and commit offsets, and the deadline.
             let mut model: Vec<[u64; 4]> = Vec::new();
-            let (mut written, mut committed, mut now_ms) = (0u64, 0u64, 0u64);
+            let mut written = 0u64;
+            let mut committed = 0u64;
+            let mut now_ms = 0u64;
             for (id, (step, amount)) in (0u64..).zip(steps) {
-                let (offset, deadline_ms) = (written.min(committed) + 2 * amount, now_ms + amount);
+                let offset = written.min(committed) + 2 * amount;
+                let deadline_ms = now_ms + amount;
                 match step {
                     0 => {
                         barrier.hold(offset, Until::WrittenAndCommitted { deadline_ms }, id);

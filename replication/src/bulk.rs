@@ -278,7 +278,8 @@ mod tests {
         let mut cuts: Vec<_> = cuts.iter().map(|cut| cut % (wire.len() + 1)).collect();
         cuts.extend([0, wire.len()]);
         cuts.sort_unstable();
-        let (mut reader, mut payload) = (BulkReader::new(), Vec::new());
+        let mut reader = BulkReader::new();
+        let mut payload = Vec::new();
         for cut in cuts.windows(2) {
             let progress = reader
                 .push(&wire[cut[0]..cut[1]], &mut |piece| payload.extend_from_slice(piece))?;

@@ -242,7 +242,8 @@ impl Failover {
         };
         let synced = |replica: &&Replica| replica.online && replica.acked == end;
         if let Some(replica) = replicas.iter().filter(wanted).find(synced) {
-            let (host, port) = (replica.host.clone(), replica.port);
+            let host = replica.host.clone();
+            let port = replica.port;
             self.log(format!("FAILOVER: {host}:{port} has caught up and is asked to take over"));
             self.become_replica(host, port);
         }

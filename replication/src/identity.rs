@@ -329,7 +329,9 @@ mod tests {
 
     #[test]
     fn replica_of_another_history_needs_a_full_sync() {
-        let (a, b, c) = (replid(b'a'), replid(b'b'), replid(b'c'));
+        let a = replid(b'a');
+        let b = replid(b'b');
+        let c = replid(b'c');
         let text = format!(
             "Replica R needs a full sync: its replication ID '{c}' is neither '{b}' nor '{a}'"
         );

@@ -106,7 +106,8 @@ impl Throttle {
         if self.active_limits(now_ms).is_none() {
             self.tolerated_bytes = log_end.saturating_sub(self.offset);
         }
-        (self.taken_bytes, self.progress_ms) = (0, now_ms);
+        self.taken_bytes = 0;
+        self.progress_ms = now_ms;
     }
 
     fn active_limits(&self, now_ms: u64) -> Option<Limits> {

@@ -54,8 +54,8 @@ impl Node {
     fn new(workers: usize) -> Node {
         let databases = SharedKeyspace::new(DATABASES);
         let keyspace = |worker| {
-            let (hasher, own) =
-                (Hasher::new([1, 2, 3, 4]), OwnedStripes::of_worker(worker, workers));
+            let hasher = Hasher::new([1, 2, 3, 4]);
+            let own = OwnedStripes::of_worker(worker, workers);
             let mut keyspace = Keyspace::of_worker(hasher, &databases, own, worker as u64 + 1);
             keyspace.propagated.enabled = true;
             keyspace.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysRandom;
@@ -482,7 +482,8 @@ fn load(bytes: &[u8], workers: usize, now: i64) -> Node {
         match item {
             RdbItem::Select { database: selected } => database = selected as usize,
             RdbItem::Entry(entry) => {
-                let (key, expire_at) = (&entry.key, entry.expire_at);
+                let key = &entry.key;
+                let expire_at = entry.expire_at;
                 let new = match entry.value {
                     StoredValue::String(bytes) => OwnedEntry::string(key, &bytes, expire_at, 0),
                     StoredValue::Integer(number) => OwnedEntry::integer(key, number, expire_at, 0),
@@ -537,7 +538,8 @@ fn check(
     before.iter().for_each(|step| take_step(&mut node, step, &mut stream));
     // Run twice, so that the second snapshot starts with entries of the other phase.
     for _ in 0..2 {
-        let (at_snapshot_point, streams_at_snapshot_point) = (node.contents(), node.streams());
+        let at_snapshot_point = node.contents();
+        let streams_at_snapshot_point = node.streams();
         let mut stream = Some(cut(&mut node, reference, part_bytes, compress));
         during.iter().for_each(|step| take_step(&mut node, step, &mut stream));
         let log = node.log.clone();

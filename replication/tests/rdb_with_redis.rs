@@ -59,7 +59,8 @@ impl Redis {
         let mut request = Vec::new();
         write_command(&mut request, arguments.iter().copied());
         self.socket.write_all(&request).unwrap();
-        let (mut parser, mut buffer) = (ReplyParser::new(ReplyLimits::default()), [0; 4096]);
+        let mut parser = ReplyParser::new(ReplyLimits::default());
+        let mut buffer = [0; 4096];
         loop {
             let bytes = self.socket.read(&mut buffer).unwrap();
             assert!(bytes > 0, "redis-server closed the connection");
@@ -157,8 +158,10 @@ fn reader_parses_an_rdb_saved_by_redis() {
 fn read(file: &[u8], piece: usize) -> (Contents, Vec<AccessHint>) {
     let mut reader =
         Reader::new(DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });
-    let (mut found, mut accesses) = (Contents::new(), Vec::new());
-    let (mut database, mut announced) = (0, 0);
+    let mut found = Contents::new();
+    let mut accesses = Vec::new();
+    let mut database = 0;
+    let mut announced = 0;
     for piece in file.chunks(piece) {
         reader.push(piece);
         while let Some(item) = reader.next().expect("an RDB") {

@@ -80,7 +80,8 @@ mod tests {
     fn a_file_that_ends_after_any_line_has_its_last_whole_checkpoint() {
         let checkpoints =
             [checkpoint(10, 1, ""), checkpoint(20, 1, ""), checkpoint(30, 2, &",7-9".repeat(600))];
-        let (mut file, mut previous) = (String::new(), None);
+        let mut file = String::new();
+        let mut previous = None;
         for checkpoint in &checkpoints {
             for line in checkpoint.lines(previous).split_inclusive('\n') {
                 assert!(line.len() < 1024);

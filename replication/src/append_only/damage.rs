@@ -105,7 +105,8 @@ pub fn identify(head: &[u8]) -> Option<TailDamage> {
 /// Whether the damaged end of an AOF, without its trailing zeros, could be completed to a command
 /// or an annotation.
 fn is_valid_prefix(tail: &mut impl Tail) -> bool {
-    let (mut at, mut end) = (0, 0);
+    let mut at = 0;
+    let mut end = 0;
     while at < tail.bytes() {
         let piece = tail.piece(at);
         if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {

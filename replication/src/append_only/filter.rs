@@ -37,7 +37,8 @@ impl AofFilter {
             joined.extend_from_slice(&piece.split_to(line));
             self.sift(joined.into(), keep);
         }
-        let (mut from, mut at) = (0, 0);
+        let mut from = 0;
+        let mut at = 0;
         let mut keep_some = |part: Bytes| {
             if !part.is_empty() {
                 keep(part);
@@ -52,8 +53,10 @@ impl AofFilter {
                     return;
                 };
                 keep_some(inline_command(line).into());
-                (self.keeps, self.arguments_left, self.bytes_left, from) =
-                    (false, 0, line.len(), at);
+                self.keeps = false;
+                self.arguments_left = 0;
+                self.bytes_left = line.len();
+                from = at;
             }
             let taken = self.bytes_left.min(rest.len());
             if !self.keeps {
@@ -73,7 +76,8 @@ impl AofFilter {
     fn begin_argument(&mut self, bytes: &[u8]) -> Option<()> {
         if self.arguments_left > 0 {
             let (length, line) = header(b'$', bytes)?;
-            (self.arguments_left, self.bytes_left) = (self.arguments_left - 1, line + length + 2);
+            self.arguments_left = self.arguments_left - 1;
+            self.bytes_left = line + length + 2;
             return Some(());
         }
         let (arguments, first) = header(b'*', bytes)?;
@@ -104,7 +108,8 @@ fn is_data(name: &[u8]) -> bool {
 /// nothing for an empty line or a non-data command.
 #[cold]
 fn inline_command(line: &[u8]) -> Vec<u8> {
-    let (words, mut command) = (split_words(line).unwrap_or_default(), Vec::new());
+    let words = split_words(line).unwrap_or_default();
+    let mut command = Vec::new();
     if line[0] != b'*' && words.first().is_some_and(|name| is_data(name)) {
         write_command(&mut command, words.iter().map(Vec::as_slice));
     }
@@ -120,7 +125,8 @@ mod tests {
     use super::*;
 
     fn sifted(stream: &[u8], piece_bytes: usize) -> Vec<u8> {
-        let (mut sieve, mut kept) = (AofFilter::default(), Vec::new());
+        let mut sieve = AofFilter::default();
+        let mut kept = Vec::new();
         for piece in stream.chunks(piece_bytes) {
             sieve.sift(Bytes::copy_from_slice(piece), &mut |part| kept.extend(part));
         }
@@ -142,7 +148,8 @@ mod tests {
         fn data_commands_are_kept_for_any_chunk_size(
             commands in vec((select(NAMES), vec(select(VALUES), 0..12)), 0..12), piece_bytes in 1usize..200
         ) {
-            let (mut stream, mut data) = (Vec::new(), Vec::new());
+            let mut stream = Vec::new();
+            let mut data = Vec::new();
             for ((name, is_data), mut words) in commands {
                 words.insert(0, name);
                 write_command(&mut stream, words.iter().map(|word| word.as_bytes()));

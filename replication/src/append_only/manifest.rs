@@ -106,9 +106,12 @@ impl Manifest {
         if words.len() < 6 || !words.len().is_multiple_of(2) {
             return Err(INVALID);
         }
-        let (mut name, mut sequence, mut kind) = (None, 0, None);
+        let mut name = None;
+        let mut sequence = 0;
+        let mut kind = None;
         for pair in words.chunks_exact(2) {
-            let (key, value) = (&pair[0], &pair[1]);
+            let key = &pair[0];
+            let value = &pair[1];
             if key.eq_ignore_ascii_case("file") {
                 if value.contains('/') {
                     return Err("File can't be a path, just a filename");

@@ -125,7 +125,8 @@ mod tests {
     fn rdb_is_converted_for_any_chunk_size() {
         let rdb = rdb();
         for piece in [1, 7, rdb.len()] {
-            let (mut transcript, mut written) = (transcript(), Vec::new());
+            let mut transcript = transcript();
+            let mut written = Vec::new();
             for bytes in rdb.chunks(piece) {
                 transcript.push(bytes, |commands| written.extend_from_slice(commands)).unwrap();
             }
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn truncated_rdb_is_an_error() {
-        let (rdb, mut transcript) = (rdb(), transcript());
+        let rdb = rdb();
+        let mut transcript = transcript();
         transcript.push(&rdb[..rdb.len() - 9], |_| ()).unwrap();
         assert!(transcript.finish().is_err());
     }

@@ -401,7 +401,8 @@ pub const TAIL_PIECE_BYTES_MIN: usize = HEADER_BYTES_MAX;
 /// like a value. The end of the file distinguishes the two: in the second case it is the end of a
 /// command, and in the first only by chance.
 pub fn has_commands_after_damage(mut tail: impl Tail) -> bool {
-    let (claimed, end) = (claimed_bytes(&mut tail), tail.bytes());
+    let claimed = claimed_bytes(&mut tail);
+    let end = tail.bytes();
     let mut at = 1;
     while at < end {
         let piece = tail.piece(at);
@@ -473,7 +474,8 @@ mod tests {
         piece_bytes: usize,
     ) -> (Scanner, Vec<u8>, Vec<Vec<u8>>, Option<AofSyntaxError>) {
         let mut scanner = Scanner::new(0);
-        let (mut commands, mut annotations) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut annotations = Vec::new();
         for piece in bytes.chunks(piece_bytes) {
             let mut rest = piece;
             while !rest.is_empty() {
@@ -502,7 +504,8 @@ mod tests {
     /// Builds an AOF with one item per entry of `kinds`: 0 is a command, 1 a transaction and 2 an
     /// annotation. Returns it with the item boundaries: 0, then each item's end offset.
     fn file(kinds: &[u8]) -> (Vec<u8>, Vec<usize>) {
-        let (mut bytes, mut ends) = (Vec::new(), vec![0]);
+        let mut bytes = Vec::new();
+        let mut ends = vec![0];
         for kind in kinds {
             bytes.extend_from_slice([SET, TRANSACTION, b"#TS:1700000000\r\n"][*kind as usize]);
             ends.push(bytes.len());

@@ -409,11 +409,13 @@ mod tests {
                 }
                 (Event::EndSync(true), Some(to), _) => {
                     self.is_durable[self.dirty_from..to].fill(true);
-                    (self.dirty_from, self.syncing_to) = (to, None);
+                    self.dirty_from = to;
+                    self.syncing_to = None;
                     writer.handle_synced(Ok(()));
                 }
                 (Event::EndSync(false), Some(_), _) => {
-                    (self.dirty_from, self.syncing_to) = (end, None);
+                    self.dirty_from = end;
+                    self.syncing_to = None;
                     writer.handle_synced(Err("I/O error".to_owned()));
                 }
                 (Event::SnapshotPoint, ..) => {
@@ -432,7 +434,8 @@ mod tests {
     proptest! {
         #[test]
         fn acknowledged_bytes_are_on_disk(events in prop::collection::vec(event(), 0..80)) {
-            let (mut writer, mut disk) = (writer(SyncPolicy::Always), Disk::default());
+            let mut writer = writer(SyncPolicy::Always);
+            let mut disk = Disk::default();
             for event in events {
                 disk.apply(event, &mut writer);
                 let stored = writer.status().durability.stored as usize;

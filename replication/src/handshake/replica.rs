@@ -205,7 +205,8 @@ impl Handshake {
     /// sync. `client_id` identifies the other connection. The outcome is
     /// [`HandshakeOutcome::Continue`].
     pub fn join(&mut self, replid: Replid, offset: u64, client_id: u64) {
-        (self.config.ask, self.config.failover) = (SyncRequest::Continue { replid, offset }, false);
+        self.config.ask = SyncRequest::Continue { replid, offset };
+        self.config.failover = false;
         self.require("REPLCONF set-rdb-client-id", &["set-rdb-client-id", &client_id.to_string()]);
     }
 

@@ -61,8 +61,8 @@ fn a_dialect_holds_from_the_resynchronization_that_names_it_until_the_next() {
 
 #[test]
 fn data_with_omitted_keys_is_whole_only_after_the_log_has_restored_them() {
-    let (mut history, point) =
-        (replica(), SyncPoint { replid: replid(2), offset: 7, consistent_at: 8 });
+    let mut history = replica();
+    let point = SyncPoint { replid: replid(2), offset: 7, consistent_at: 8 };
     history.mark_inconsistent();
     history.install_sync(point, Dialect::Redis, false);
     assert_eq!(history.condition(), Condition { is_replica: true, ..Condition::default() });
@@ -92,7 +92,8 @@ impl Node {
     /// Performs the event `kind`, if the node's role allows it. `step` is unique.
     fn act(&mut self, kind: u8, flag: bool, step: usize) {
         let Node { history, data } = self;
-        let (condition, new) = (history.condition(), replid(step));
+        let condition = history.condition();
+        let new = replid(step);
         match (kind, condition.is_replica) {
             (0..=2, false) => {
                 data.push(step);
@@ -118,7 +119,8 @@ impl Node {
                 history.promote(new);
             }
             (6, _) if history.log.is_active() && !condition.has_diverged() => {
-                let (stored, offset) = (history.identity().replid(), history.log.end());
+                let stored = history.identity().replid();
+                let offset = history.log.end();
                 *history = History::new(new, Arc::default());
                 if flag {
                     history.start_as_replica();
@@ -139,7 +141,8 @@ impl Node {
             next: self.history.log.end() as i64 + 1,
             failover: false,
         };
-        let (identity, offset) = (primary.history.identity(), log.end());
+        let identity = primary.history.identity();
+        let offset = log.end();
         if let PsyncDecision::Continue { from } =
             identity.decide(&asked, Some(log.first()..=offset))
         {

@@ -31,7 +31,8 @@ impl Simulation {
     fn new(seed: u64, nodes: usize) -> Simulation {
         let mut run = Simulation { random: Random::new(seed), ..Simulation::default() };
         for _ in 0..nodes {
-            let (identity, stream) = (Identity::new(run.new_replid()), Vec::new());
+            let identity = Identity::new(run.new_replid());
+            let stream = Vec::new();
             run.nodes.push(Node { identity, stream, first: 0, primary: None, is_linked: false });
         }
         run
@@ -60,7 +61,8 @@ impl Simulation {
             }
             (6, Some(_)) => data.is_linked = false,
             (7, Some(_)) => {
-                let (end, new) = (data.stream.len() as u64, self.new_replid());
+                let end = data.stream.len() as u64;
+                let new = self.new_replid();
                 self.nodes[node].identity.shift(new, end);
                 self.set_primary(node, None);
             }
@@ -71,7 +73,8 @@ impl Simulation {
     }
 
     fn set_primary(&mut self, node: usize, primary: Option<usize>) {
-        (self.nodes[node].primary, self.nodes[node].is_linked) = (primary, false);
+        self.nodes[node].primary = primary;
+        self.nodes[node].is_linked = false;
         self.disconnect_replicas(node);
     }
 
@@ -88,7 +91,8 @@ impl Simulation {
     }
 
     fn link(&mut self, node: usize, of: usize) {
-        let (replica, primary) = (&self.nodes[node], &self.nodes[of]);
+        let replica = &self.nodes[node];
+        let primary = &self.nodes[of];
         let offset = replica.stream.len() as u64;
         let asked = PsyncRequest {
             replid: replica.identity.replid().to_string(),
@@ -96,7 +100,8 @@ impl Simulation {
             failover: false,
         };
         let log = primary.first..=primary.stream.len() as u64;
-        let (replid, stream) = (primary.identity.replid(), primary.stream.clone());
+        let replid = primary.identity.replid();
+        let stream = primary.stream.clone();
         match primary.identity.decide(&asked, Some(log)) {
             PsyncDecision::Continue { from } => {
                 assert_eq!(from, offset);
@@ -130,7 +135,8 @@ impl Simulation {
 
 #[test]
 fn partial_resync_never_continues_from_diverged_data() {
-    let (mut continued, mut by_second) = (0, 0);
+    let mut continued = 0;
+    let mut by_second = 0;
     for seed in 0..300 {
         println!("seed {seed}");
         let mut simulation = Simulation::new(seed, 2 + seed as usize % 4);

@@ -138,7 +138,8 @@ impl Receiver {
         if end != End::new(consistent_at, self.log_checksum) {
             return Err(StreamError::Checksum);
         }
-        let (first, last) = (self.snapshot_offset, self.snapshot_offset + self.framed_log_bytes);
+        let first = self.snapshot_offset;
+        let last = self.snapshot_offset + self.framed_log_bytes;
         if !(first..=last).contains(&consistent_at) {
             return Err(StreamError::MissingLog { needed: consistent_at, first, last });
         }

@@ -103,7 +103,8 @@ impl Sender {
 
     /// Releases the bytes before `position`, which the replica has received.
     pub fn handle_confirmation(&mut self, position: u64) -> Result<(), PositionError> {
-        let (first, last) = (self.confirmed, self.sent);
+        let first = self.confirmed;
+        let last = self.sent;
         if !(first..=last).contains(&position) {
             return Err(PositionError { position, first, last });
         }
@@ -181,9 +182,11 @@ impl Sender {
                 }
                 _ => outgoing.snapshot_bytes = bytes,
             }
-            match kind == first {
-                true => self.lead_bytes = self.lead_bytes.saturating_add(bytes),
-                false => (self.lead_bytes, self.yielded_bytes) = (0, bytes),
+            if kind == first {
+                self.lead_bytes = self.lead_bytes.saturating_add(bytes);
+            } else {
+                self.lead_bytes = 0;
+                self.yielded_bytes = bytes;
             }
             outgoing.pieces.push(self.header(kind, bytes));
             outgoing.pieces.extend(body);

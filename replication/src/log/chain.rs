@@ -169,7 +169,8 @@ impl Chain {
     /// Reserves the next `bytes` bytes. An empty range must not be committed.
     #[inline]
     pub(super) fn reserve(&mut self, bytes: u64) -> Reservation {
-        let (start, block) = (self.reserved, self.last.clone());
+        let start = self.reserved;
+        let block = self.last.clone();
         self.reserved += bytes;
         while self.last.end() < self.reserved {
             self.grow();

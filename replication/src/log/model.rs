@@ -138,7 +138,8 @@ fn concurrent_appends_are_committed_in_order() {
         let (mut chain, end) = start();
         let mut reader = chain.reader_at(0).unwrap();
         let writers = [(); 3].map(|()| {
-            let (reservation, end) = (chain.reserve(3), end.clone());
+            let reservation = chain.reserve(3);
+            let end = end.clone();
             thread::spawn(move || append(reservation, &end))
         });
         let seen = follow(&mut reader);

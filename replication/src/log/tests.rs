@@ -279,7 +279,8 @@ fn concurrent_appends_are_not_interleaved() {
             })
         })
         .collect();
-    let (mut pending, mut counts) = (Vec::<u8>::new(), [0u64; WRITERS]);
+    let mut pending = Vec::<u8>::new();
+    let mut counts = [0u64; WRITERS];
     while counts != [PIECES; WRITERS] {
         match reader.read(1000) {
             Some(bytes) => pending.extend_from_slice(&bytes),
@@ -371,7 +372,8 @@ proptest! {
 
     #[test]
     fn log_matches_a_reference_stream(steps in steps()) {
-        let (log, mut plain) = (Log::default(), Plain::default());
+        let log = Log::default();
+        let mut plain = Plain::default();
         // Each reader and the index of the log it reads, keyed by step number.
         let mut readers = BTreeMap::<usize, (Reader, usize)>::new();
         for (number, step) in steps.into_iter().enumerate() {

@@ -147,8 +147,10 @@ mod tests {
 
     #[test]
     fn an_announced_version_overrides_every_setting_but_the_oldest() {
-        let (none, twelve) = (NewerVersions::empty(), NewerVersions::REDIS_12);
-        let (all, valkey) = (NewerVersions::all(), NewerVersions::VALKEY_80);
+        let none = NewerVersions::empty();
+        let twelve = NewerVersions::REDIS_12;
+        let all = NewerVersions::all();
+        let valkey = NewerVersions::VALKEY_80;
         let read = |version, offers| {
             [None, Some(none), Some(twelve)].map(|it| readable_versions(version, offers, it))
         };

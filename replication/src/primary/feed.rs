@@ -138,7 +138,9 @@ pub struct Feed {
 impl Feed {
     /// Handles an accepted partial resynchronization from the position of `reader`.
     pub fn handle_continue(&mut self, reader: Reader, now_ms: u64) {
-        (self.phase, self.reader, self.active_ms) = (Phase::Online, Some(reader), now_ms);
+        self.phase = Phase::Online;
+        self.reader = Some(reader);
+        self.active_ms = now_ms;
     }
 
     pub fn await_snapshot(&mut self) {
@@ -154,14 +156,16 @@ impl Feed {
     pub fn begin_log(&mut self, reader: Reader) -> bool {
         let is_waiting = self.phase == Phase::AwaitingLog;
         if is_waiting {
-            (self.phase, self.reader) = (Phase::Buffered, Some(reader));
+            self.phase = Phase::Buffered;
+            self.reader = Some(reader);
         }
         is_waiting
     }
 
     /// Handles the snapshot point. `reader` is there, unless another connection sends the log.
     pub fn handle_snapshot_point(&mut self, reader: Option<Reader>, now_ms: u64) {
-        (self.reader, self.newline_ms) = (reader, now_ms);
+        self.reader = reader;
+        self.newline_ms = now_ms;
     }
 
     /// Starts to send the RDB, which has either an `end_mark` or a length.
@@ -172,7 +176,8 @@ impl Feed {
             (false, None) => AfterSnapshot::Stream,
         };
         self.phase = Phase::Snapshot { has_ended: false, then };
-        (self.end_mark, self.active_ms) = (end_mark, now_ms);
+        self.end_mark = end_mark;
+        self.active_ms = now_ms;
     }
 
     /// Queues the next bytes of the RDB. Returns false if this connection sends none.
@@ -186,12 +191,14 @@ impl Feed {
 
     /// Starts or resumes an interleaved sync.
     pub fn begin_transfer(&mut self, now_ms: u64) {
-        (self.phase, self.active_ms) = (Phase::Interleaved, now_ms);
+        self.phase = Phase::Interleaved;
+        self.active_ms = now_ms;
     }
 
     /// Continues after an interleaved sync with its `unsent` bytes, and then the log.
     pub fn end_transfer(&mut self, unsent: VecDeque<Bytes>, reader: Reader) -> FeedAction {
-        (self.phase, self.reader) = (Phase::Online, Some(reader));
+        self.phase = Phase::Online;
+        self.reader = Some(reader);
         self.queue(unsent);
         FeedAction::Online
     }
@@ -224,7 +231,8 @@ impl Feed {
     /// Takes the buffers of the next send, which may be none. No send may be in flight.
     /// `iteration_ms` is how long the current event loop iteration has lasted.
     pub fn poll_send(&mut self, iteration_ms: u64, now_ms: u64) -> Vec<Bytes> {
-        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut bytes = 0;
         while bytes < PAYLOAD_BYTES_MAX
             && pieces.len() < SEND_PIECES_MAX
             && let Some(piece) = self.payload.pop_front()
@@ -234,7 +242,8 @@ impl Feed {
         }
         if !pieces.is_empty() {
             self.payload_bytes -= bytes;
-            (self.sending_payload_bytes, self.active_ms) = (bytes, now_ms);
+            self.sending_payload_bytes = bytes;
+            self.active_ms = now_ms;
         } else if self.sends_log()
             && let Some(reader) = &mut self.reader
         {
@@ -256,7 +265,8 @@ impl Feed {
             AfterSnapshot::AwaitAck => (Phase::AwaitingAck, FeedAction::SnapshotSent),
             AfterSnapshot::Close => (self.phase, FeedAction::Close),
         };
-        (self.phase, self.active_ms) = (phase, now_ms);
+        self.phase = phase;
+        self.active_ms = now_ms;
         Some(action)
     }
 
@@ -342,7 +352,8 @@ mod tests {
 
     /// Returns a feed at its snapshot point, after which the log has the bytes `log`.
     fn at_snapshot_point() -> Feed {
-        let (log, mut feed) = (Log::default(), Feed::default());
+        let log = Log::default();
+        let mut feed = Feed::default();
         log.start(0);
         feed.await_snapshot();
         feed.handle_snapshot_point(log.reader_at(0), 0);
@@ -395,7 +406,8 @@ mod tests {
     /// previous connection had lost.
     #[test]
     fn the_unsent_rest_of_a_transfer_precedes_the_log() {
-        let (reader, mut feed) = (at_snapshot_point().into_reader().unwrap(), Feed::default());
+        let reader = at_snapshot_point().into_reader().unwrap();
+        let mut feed = Feed::default();
         feed.begin_transfer(0);
         feed.end_transfer(["lost".into()].into(), reader);
         assert_eq!([send(&mut feed), send(&mut feed)], [&b"lost"[..], b"log"]);
@@ -403,7 +415,8 @@ mod tests {
 
     #[test]
     fn a_send_grows_with_the_duration_of_the_iteration() {
-        let (log, mut feed) = (Log::default(), Feed::default());
+        let log = Log::default();
+        let mut feed = Feed::default();
         log.start(0);
         feed.handle_continue(log.reader_at(0).unwrap(), 0);
         log.append_raw(&vec![0; 100 * SEND_BYTES_MAX]);

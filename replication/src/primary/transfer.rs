@@ -92,7 +92,8 @@ impl<C: Copy + PartialEq> Transfer<C> {
         let before = sender.confirmed();
         sender.handle_confirmation(position)?;
         if position > before {
-            (self.active_ms, self.is_resumed_in_vain) = (now_ms, false);
+            self.active_ms = now_ms;
+            self.is_resumed_in_vain = false;
         }
         Ok(position - before)
     }
@@ -121,7 +122,8 @@ impl<C: Copy + PartialEq> Transfer<C> {
         now_ms: u64,
     ) -> Result<Option<C>, PositionError> {
         self.sender.as_mut().expect("the transfer is live").handle_resume(position)?;
-        (self.active_ms, self.is_resumed_in_vain) = (now_ms, true);
+        self.active_ms = now_ms;
+        self.is_resumed_in_vain = true;
         Ok(self.connection.replace(connection))
     }
 
@@ -212,7 +214,8 @@ mod tests {
         let log = Log::default();
         log.start(0);
         let mut transfer = Transfer::new(1, log.reader_at(0).unwrap(), 0, 0);
-        let (pieces, consistent_at) = (vec!["rdb".into()], is_whole.then_some(0));
+        let pieces = vec!["rdb".into()];
+        let consistent_at = is_whole.then_some(0);
         transfer.handle_snapshot(SnapshotOutput {
             is_shrinking: false,
             pieces,
@@ -264,8 +267,8 @@ mod tests {
 
     #[test]
     fn the_soft_limit_counts_across_a_resume() {
-        let (mut transfer, limit) =
-            (transfer(false), OutputLimit { hard_bytes: 100, soft_bytes: 10, soft_ms: 50 });
+        let mut transfer = transfer(false);
+        let limit = OutputLimit { hard_bytes: 100, soft_bytes: 10, soft_ms: 50 };
         assert!(!transfer.check_limit(11, limit, 0));
         transfer.handle_resume(2, 0, 40).unwrap();
         assert!(transfer.check_limit(11, limit, 51) && !transfer.check_limit(10, limit, 52));

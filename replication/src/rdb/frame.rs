@@ -314,7 +314,8 @@ impl RdbParser {
             entry.decoder.discard_elements();
             entry.kept_from = input.checkpoint();
         }
-        (self.place, self.arriving) = (ParserState::Value, Some(entry));
+        self.place = ParserState::Value;
+        self.arriving = Some(entry);
         ParseStop::CutShort { needs }
     }
 

@@ -118,7 +118,8 @@ impl Reader {
                 self.at += plain.bytes;
                 self.needs = 1;
                 let (expire_at, access) = self.frame.take_attributes();
-                let (key, value) = (Cow::Borrowed(plain.key), Cow::Borrowed(plain.value));
+                let key = Cow::Borrowed(plain.key);
+                let value = Cow::Borrowed(plain.value);
                 let value = StoredValue::String(value);
                 return Ok(Some(RdbItem::Entry(Entry { key, value, expire_at, access })));
             }

@@ -27,7 +27,8 @@ type Found = String;
 
 /// Returns a collection's RDB encoding, preceded by its type byte.
 fn as_written(collection: &Collection) -> Vec<u8> {
-    let (value, format) = (collection.get(), Format { version: 10, compress: false });
+    let value = collection.get();
+    let format = Format { version: 10, compress: false };
     let mut out = vec![value::type_byte_of(&value, format)];
     value::write(&mut out, &value, format);
     out
@@ -475,7 +476,8 @@ proptest! {
         ].map(str::to_owned).to_vec();
         expected.push(format!("Resize {{ keys: {}, expiring: 3 }}", entries.len()));
         for Given { key, value, expire_at, access } in entries {
-            let (key, value) = (key.into(), StoredValue::String(value.into()));
+            let key = key.into();
+            let value = StoredValue::String(value.into());
             expected.push(owned(&RdbItem::Entry(Entry { key, value, expire_at, access })));
         }
         expected.push("End".to_owned());

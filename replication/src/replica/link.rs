@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_connection_that_expects_no_input_does_not_time_out() {
-        let (newline, main) = (Some(Keepalive::Newline), LinkFacts { has_channel: true, ..ONLY });
+        let newline = Some(Keepalive::Newline);
+        let main = LinkFacts { has_channel: true, ..ONLY };
         let installing = LinkFacts { is_installing: true, ..main };
         check(LinkPhase::Finishing, ONLY, newline, false);
         check(LinkPhase::Buffering, main, newline, false);

@@ -182,7 +182,8 @@ impl Merger {
         let mut is_awaited = has_waiting_replicas;
         for sink in &mut self.sinks {
             if !sink.has_failed && sink.sent_bytes >= self.total_bytes {
-                (sink.active_ms, is_awaited) = (now_ms, true);
+                sink.active_ms = now_ms;
+                is_awaited = true;
             }
         }
         for sink in (0..self.sinks.len()).filter(|_| is_awaited) {
@@ -274,7 +275,8 @@ mod tests {
     fn chunk(worker: usize, content: &[u8], is_open: bool) -> Chunk {
         let mut bytes = Pieces::with_capacity(0);
         bytes.tail().extend_from_slice(content);
-        let (crc, entries) = (bytes.checksum(0), u64::from(!is_open));
+        let crc = bytes.checksum(0);
+        let entries = u64::from(!is_open);
         Chunk {
             worker,
             crc,
@@ -304,7 +306,8 @@ mod tests {
     #[test]
     fn only_omitted_keys_make_the_snapshot_depend_on_the_log() {
         for (omitted, expected) in [(0, 7), (1, 99)] {
-            let (mut merger, mut chunk) = (merger(&[SinkKind::Replica]), chunk(0, b"a", false));
+            let mut merger = merger(&[SinkKind::Replica]);
+            let mut chunk = chunk(0, b"a", false);
             chunk.part.omitted = omitted;
             merger.handle_chunk(chunk);
             (0..WORKERS).for_each(|_| merger.handle_worker_ended(99));

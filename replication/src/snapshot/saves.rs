@@ -59,13 +59,14 @@ impl Saves {
         if self.report.has_failed && now_s - self.last_try_s <= RETRY_S {
             return None;
         }
-        let (changes, seconds) =
-            (changes.saturating_sub(self.report.saved_changes), now_s - self.report.last_save_s);
+        let changes = changes.saturating_sub(self.report.saved_changes);
+        let seconds = now_s - self.report.last_save_s;
         points.iter().find(|it| changes >= it.changes as u64 && seconds > it.seconds).copied()
     }
 
     pub fn handle_started(&mut self, now_ms: u64, now_s: i64) {
-        (self.report.since_ms, self.last_try_s) = (Some(now_ms), now_s);
+        self.report.since_ms = Some(now_ms);
+        self.last_try_s = now_s;
     }
 
     /// Handles the end of a save. If it has succeeded, `saved_changes` is the node's total at its
@@ -74,7 +75,9 @@ impl Saves {
         let report = &mut self.report;
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
         if let Some(changes) = saved_changes {
-            (report.has_failed, report.last_save_s, report.saved_changes) = (false, now_s, changes);
+            report.has_failed = false;
+            report.last_save_s = now_s;
+            report.saved_changes = changes;
             report.stops_writes = false;
             report.failures_in_a_row = 0;
             report.saves += 1;

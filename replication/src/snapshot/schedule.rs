@@ -37,7 +37,8 @@ impl Schedule {
     pub fn try_begin(&mut self, owner: Owner) -> bool {
         self.is_awaited = self.is_busy();
         if !self.is_awaited {
-            (self.owner, self.cancellation) = (Some(owner), None);
+            self.owner = Some(owner);
+            self.cancellation = None;
         }
         !self.is_awaited
     }
@@ -159,7 +160,8 @@ mod tests {
 
     #[test]
     fn the_first_cancellation_decides_whether_the_snapshot_has_failed() {
-        let (mut aborted, mut preempted) = (running(Owner::Task), running(Owner::Task));
+        let mut aborted = running(Owner::Task);
+        let mut preempted = running(Owner::Task);
         assert!(aborted.abort() && !aborted.cancel() && !aborted.was_preempted());
         assert!(preempted.cancel() && !preempted.abort() && preempted.was_preempted());
     }

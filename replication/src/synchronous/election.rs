@@ -3,9 +3,9 @@
 //! A candidate first *probes*: it asks the members for their status, which changes nothing. Only if
 //! those that answer could elect it does it ask for promises, which depose the current primary.
 //!
-//! A nomination is *fresh* for a few seconds. Afterwards, and after a restart or after being deposed,
-//! a candidate yields to a successor. Otherwise two nodes that were both told to be the primary
-//! would depose each other forever.
+//! A nomination is *fresh* for a few seconds. Afterwards, and after a restart or after being
+//! deposed, a candidate yields to a successor. Otherwise two nodes that were both told to be the
+//! primary would depose each other forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +81,8 @@ impl Election {
         }
     }
 
-    /// Returns the address of a member that has reported a successor, unless the nomination is fresh.
+    /// Returns the address of a member that has reported a successor, unless the nomination is
+    /// fresh.
     pub fn successor(&self, now_ms: u64) -> Option<&Address> {
         let Phase::Asking(round @ Round { term: None, .. }) = &self.phase else { return None };
         let is_evidence = |report: &Report| match report.activity {
@@ -129,8 +130,15 @@ pub(super) enum Outcome {
 impl Round {
     pub fn new(number: u64, term: Option<Term>, now_ms: u64) -> Round {
         let deadline_ms = now_ms + if term.is_some() { PROMISE_MS } else { PROBE_MS };
-        let (asked, reports, leases) = Default::default();
-        Round { number, term, asked, outstanding: 0, reports, leases, deadline_ms }
+        Round {
+            number,
+            term,
+            asked: BTreeSet::new(),
+            outstanding: 0,
+            reports: BTreeMap::new(),
+            leases: Vec::new(),
+            deadline_ms,
+        }
     }
 
     /// Records a request to `address`. Returns false if none is to be sent.
@@ -235,7 +243,8 @@ pub(super) struct Fetch {
 impl Fetch {
     pub fn new(round: u64, source: Address, best: Report, now_ms: u64) -> Fetch {
         let check_ms = now_ms + FETCH_CHECK_MS;
-        let (asked_ms, confirmed_ms) = (now_ms, now_ms);
+        let asked_ms = now_ms;
+        let confirmed_ms = now_ms;
         Fetch { round, source, best, has_failed: false, check_ms, asked_ms, confirmed_ms }
     }
 
@@ -314,7 +323,8 @@ mod tests {
 
     #[test]
     fn a_quorum_waits_only_briefly_for_the_other_members() {
-        let (mut round, own) = (round_with(&[report(2, 5, 10)]), report(1, 5, 10));
+        let mut round = round_with(&[report(2, 5, 10)]);
+        let own = report(1, 5, 10);
         assert!(matches!(round.decide(&own, false, 0), Outcome::Undecided));
         assert!(matches!(round.decide(&own, false, GRACE_MS), Outcome::Quorum { .. }));
     }
@@ -322,7 +332,8 @@ mod tests {
     #[test]
     fn a_candidate_waits_for_a_lease_unless_its_holder_has_promised() {
         let granted = |holder| Some(Contact { lease_ms: 300, holder, ..Contact::default() });
-        let (own, third) = (report(1, 5, 10), report(3, 5, 10));
+        let own = report(1, 5, 10);
+        let third = report(3, 5, 10);
         for (contact, end_ms) in [(granted(Some(third.id)), 300), (granted(None), 300), (None, 500)]
         {
             let second = Report { contact, ..report(2, 5, 10) };

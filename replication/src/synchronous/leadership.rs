@@ -105,8 +105,15 @@ pub enum ForgetError {
 
 impl Peer {
     fn new(address: Address, now_ms: u64) -> Peer {
-        let (acknowledged, link, has_joined, is_forgotten, heartbeats) = Default::default();
-        Peer { address, acknowledged, link, seen_ms: now_ms, has_joined, is_forgotten, heartbeats }
+        Peer {
+            address,
+            acknowledged: 0,
+            link: None,
+            seen_ms: now_ms,
+            has_joined: false,
+            is_forgotten: false,
+            heartbeats: Heartbeats::default(),
+        }
     }
 
     fn is_absent(&self, now_ms: u64) -> bool {
@@ -200,7 +207,9 @@ impl Leadership {
         self.address = own_address;
         let new = || Peer::new(replica.address.clone(), now_ms);
         let peer = self.peers.entry(replica.id).or_insert_with(new);
-        (peer.address, peer.seen_ms, peer.is_forgotten) = (replica.address, now_ms, false);
+        peer.address = replica.address;
+        peer.seen_ms = now_ms;
+        peer.is_forgotten = false;
         peer.has_joined = true;
     }
 
@@ -219,12 +228,15 @@ impl Leadership {
                 if offset > current.offset {
                     current.current_ms = now_ms;
                 }
-                (current.offset, current.heard_ms) = (offset, now_ms);
+                current.offset = offset;
+                current.heard_ms = now_ms;
                 !current.is_responsive
                     || matches!(current.progress, Progress::Chasing { goal, .. } if offset >= goal)
             }
             other => {
-                let (heard_ms, current_ms, progress) = (now_ms, now_ms, Progress::NeedsRecord);
+                let heard_ms = now_ms;
+                let current_ms = now_ms;
+                let progress = Progress::NeedsRecord;
                 *other = Some(Link {
                     id: link,
                     offset,
@@ -270,8 +282,8 @@ impl Leadership {
         }
     }
 
-    /// Returns whether a quorum answers heartbeats, and a member confirms that it is in a full sync.
-    /// This node cannot tell by itself, because the member's link may be cut.
+    /// Returns whether a quorum answers heartbeats, and a member confirms that it is in a full
+    /// sync. This node cannot tell by itself, because the member's link may be cut.
     pub fn awaits_full_sync(&self, now_ms: u64) -> bool {
         now_ms < self.answered_until_ms()
             && self.peers.values().any(|it| it.heartbeats.is_syncing())
@@ -314,7 +326,8 @@ impl Leadership {
     /// Adopts the membership of a record that is about to be appended at `offset`.
     pub fn handle_appending(&mut self, record: &Record, offset: u64) {
         self.is_changing = self.begun_at.is_none() || record.membership != self.membership;
-        (self.serial, self.membership) = (record.serial, record.membership.clone());
+        self.serial = record.serial;
+        self.membership = record.membership.clone();
         // A solitary primary has committed all offsets in advance.
         if !self.membership.is_only(self.id) {
             self.commit = self.commit.min(offset);
@@ -368,7 +381,8 @@ impl Leadership {
             }
             link.is_responsive = now_ms <= link.current_ms + facts.timeout_ms;
             if link.is_responsive {
-                (peer.seen_ms, peer.is_forgotten) = (now_ms, false);
+                peer.seen_ms = now_ms;
+                peer.is_forgotten = false;
             }
             if let Progress::Chasing { goal, since_ms } = link.progress
                 && link.offset >= goal
@@ -519,8 +533,8 @@ mod tests {
         assert_eq!(leader.settle(&[2, 3], 0), change(&[1, 2], &[1, 2, 3]));
     }
 
-    /// Regression: a replica that stays seconds behind is admitted if the shard is short of members,
-    /// but not if writes would wait for it, or if there are enough.
+    /// Regression: a replica that stays seconds behind is admitted if the shard is short of
+    /// members, but not if writes would wait for it, or if there are enough.
     #[test]
     fn a_lagging_replica_is_admitted_only_as_a_missing_spare() {
         let cases: [(usize, &[u64], bool); 3] =
@@ -549,7 +563,8 @@ mod tests {
         assert_eq!(leader.settle(&[2], 100 * ABSENT_MS), []);
     }
 
-    /// Regression: the former ID stayed for five seconds, in which an election needed three of four.
+    /// Regression: the former ID stayed for five seconds, in which an election needed three of
+    /// four.
     #[test]
     fn a_new_member_replaces_an_unreachable_one_in_a_single_change() {
         let mut leader = Leader::new(membership(1, &[1, 2, 3]));

@@ -40,7 +40,8 @@ impl Heartbeats {
         let pause_ms = if self.has_failed { RETRY_MS } else { PERIOD_MS };
         let is_due = self.round.is_none() && now_ms >= self.sent_ms + pause_ms;
         if is_due {
-            (self.round, self.sent_ms) = (Some(round), now_ms);
+            self.round = Some(round);
+            self.sent_ms = now_ms;
         }
         is_due
     }
@@ -86,7 +87,8 @@ impl Received {
         if holder != self.holder {
             self.shared_until_ms = self.lease_until_ms;
         }
-        (self.holder, self.lease_until_ms) = (holder, now_ms + GRANTED_MS);
+        self.holder = holder;
+        self.lease_until_ms = now_ms + GRANTED_MS;
         if is_available {
             self.has_primary_until_ms = now_ms + SILENCE_MS;
         }

@@ -243,7 +243,8 @@ fields_in_order!(Ticket: id, term, is_fetch);
 /// A log entry that sets the log term and the membership of each node that applies it.
 ///
 /// A primary appends one at the start of its term, for each change of the membership or the slots,
-/// and for each replica that connects. It is the argument of a `REPLCONF GETACK`, which other servers ignore.
+/// and for each replica that connects. It is the argument of a `REPLCONF GETACK`, which other
+/// servers ignore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub term: Term,
@@ -258,7 +259,8 @@ fields_in_order!(Record: term, serial, membership; slots);
 impl Record {
     /// Returns the record as a command of the replication stream.
     pub fn command(&self) -> Vec<u8> {
-        let (mut command, text) = (Vec::new(), self.encode());
+        let mut command = Vec::new();
+        let text = self.encode();
         write_command(&mut command, [&b"REPLCONF"[..], b"GETACK", text.as_bytes()].into_iter());
         command
     }
@@ -310,7 +312,9 @@ mod tests {
         let heartbeat = Heartbeat { term: term(7), address: address(1), is_available: true };
         let heartbeat = request(Some(ShardId(5)), Ask::Heartbeat(heartbeat));
         check_with_added(heartbeat, "1 5 status", " 7-0 host:1 true");
-        let (term, address, primary) = (term(7), address(1), address(2));
+        let term = term(7);
+        let primary = address(2);
+        let address = address(1);
         let join = JoinRequest { term, address, primary, asks_takeover: true, membership: None };
         check(request(None, Ask::Join(join)), "1 none join 7-0 host:1 host:2 true none");
     }
@@ -333,7 +337,8 @@ mod tests {
     #[test]
     fn tickets_and_records_keep_their_encoding() {
         check(Ticket { id: MemberId(1), term: term(7), is_fetch: false }, "1 7-0 false");
-        let (membership, slots) = (membership(1, &[1, 2]), Some(Slots("slots,0-5".into())));
+        let membership = membership(1, &[1, 2]);
+        let slots = Some(Slots("slots,0-5".into()));
         let record = Record { term: term(7), serial: 2, membership, slots };
         check_with_added(record, "7-0 2 1 2 1 host:1 2 host:2 none", " slots,0-5");
         assert_eq!(Record::decode(b"*"), None, "an ordinary GETACK is not a record");
@@ -341,7 +346,8 @@ mod tests {
 
     #[test]
     fn summaries_keep_their_encoding() {
-        let (shard, membership) = (ShardId(5), membership(1, &[1, 2]));
+        let shard = ShardId(5);
+        let membership = membership(1, &[1, 2]);
         let summary = LogSummary { shard, log_term: term(7), membership, slots: None };
         check_with_added(summary, "5 7-0 1 2 1 host:1 2 host:2 none", " none");
     }

@@ -27,7 +27,8 @@ impl PendingWrites {
     /// Indexes the writes between `commit` and the end of `log`. `commit` must be the end of a
     /// command, and must not decrease.
     pub fn update(&mut self, log: &Log, commit: u64) {
-        let (from, end) = (self.indexed_to.max(commit), log.end());
+        let from = self.indexed_to.max(commit);
+        let end = log.end();
         if from >= end {
             return;
         }
@@ -64,7 +65,8 @@ impl PendingWrites {
             let _ = Parser::default().parse(bytes, &Limits::NONE, BATCH_COMMANDS, &mut batch);
             let Some(last) = batch.len().checked_sub(1) else { return offset };
             for at in 0..=last {
-                let (args, end) = (batch.args(at, bytes), offset + batch.end(at) as u64);
+                let args = batch.args(at, bytes);
+                let end = offset + batch.end(at) as u64;
                 match table::resolve(&args) {
                     Ok(spec) if !spec.uses_data() => {}
                     Ok(spec) if matches!(spec.handler, Handler::Keys(_)) => {
@@ -77,12 +79,14 @@ impl PendingWrites {
                     _ => self.add_to_all_slots(end),
                 }
             }
-            (bytes, offset) = (&bytes[batch.end(last)..], offset + batch.end(last) as u64);
+            bytes = &bytes[batch.end(last)..];
+            offset = offset + batch.end(last) as u64;
         }
     }
 
     fn add_to_all_slots(&mut self, end: u64) {
-        (self.of_all_slots, self.last) = (end, end);
+        self.of_all_slots = end;
+        self.last = end;
     }
 }
 
@@ -127,8 +131,11 @@ mod tests {
         fn a_read_waits_exactly_for_the_last_uncommitted_write_to_its_slot(
             steps in prop::collection::vec((0..COMMANDS.len(), 0..4usize, any::<bool>()), 1..200),
         ) {
-            let (log, mut pending) = (started_log(), PendingWrites::default());
-            let (mut ends, mut last_write, mut commit) = (vec![0], [0; KEYS.len()], 0);
+            let log = started_log();
+            let mut pending = PendingWrites::default();
+            let mut ends = vec![0];
+            let mut last_write = [0; KEYS.len()];
+            let mut commit = 0;
             for (command, lag, reads) in steps {
                 let (line, changed) = COMMANDS[command];
                 ends.push(append(&log, line));
@@ -152,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_long_uncommitted_log_holds_every_slot() {
-        let (log, mut pending) = (started_log(), PendingWrites::default());
+        let log = started_log();
+        let mut pending = PendingWrites::default();
         let end = append(&log, &format!("SET a {}", "x".repeat(INDEXED_BYTES_MAX as usize)));
         pending.update(&log, 0);
         assert_eq!(pending.of_slot(slot_of(b"b")), end);

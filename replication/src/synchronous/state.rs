@@ -87,7 +87,8 @@ impl State {
     }
 
     pub fn to_file(&self) -> String {
-        let (synced_from, slots) = (self.synced_from, self.sealed_slots.clone());
+        let synced_from = self.synced_from;
+        let slots = self.sealed_slots.clone();
         let seal = match synced_from.is_some() || slots.is_some() {
             true => SealLine { seal: self.seal.unwrap_or(NO_SEAL), synced_from, slots }.encode(),
             false => self.seal.encode(),
@@ -123,7 +124,8 @@ impl State {
         };
         if let Some(SealLine { seal, synced_from, slots }) = field(lines.next(), "seal")? {
             state.seal = Some(seal).filter(|it| *it != NO_SEAL);
-            (state.synced_from, state.sealed_slots) = (synced_from, slots);
+            state.synced_from = synced_from;
+            state.sealed_slots = slots;
         }
         state.dissolved = field(lines.next(), "dissolved")?;
         (lines.next() == Some("end")).then_some(state).ok_or(StateError::Line("end"))
@@ -152,7 +154,8 @@ mod tests {
     #[test]
     fn the_first_release_finds_a_seal_to_clear_in_a_file_with_a_synced_position() {
         let mut state = State::from_file(VERSION_1).unwrap();
-        (state.seal, state.synced_from) = (None, Some((state.log_term, 9)));
+        state.seal = None;
+        state.synced_from = Some((state.log_term, 9));
         let file = state.to_file();
         let seal = file.lines().find_map(|line| line.strip_prefix("seal ")).unwrap();
         assert_eq!(Option::decode(seal.as_bytes()), Some(Some(NO_SEAL)));

@@ -77,7 +77,8 @@ impl ValueDecoder {
         builder: &DecodeContext,
         templates: &Templates,
     ) -> Result<StoredValue<'static>, DecodeError> {
-        let (type_byte, start) = (self.type_byte, self.start);
+        let type_byte = self.type_byte;
+        let start = self.start;
         let collection = match &mut self.partial {
             PartialValue::String(string) => {
                 return string.resume(start, input).map(|bytes| StoredValue::String(bytes.into()));
@@ -246,8 +247,10 @@ pub(super) mod testing {
         piece_bytes: usize,
         mut resume: impl FnMut(&mut Input) -> Result<T, DecodeError>,
     ) -> (Result<T, DecodeError>, usize) {
-        let (bytes, start) = (input.rest(), input.position());
-        let (mut from, mut arrived) = (0, 0);
+        let bytes = input.rest();
+        let start = input.position();
+        let mut from = 0;
+        let mut arrived = 0;
         loop {
             let mut input = Input::at_offset(&bytes[from..arrived], start + from);
             match resume(&mut input) {

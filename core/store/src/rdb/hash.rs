@@ -184,11 +184,13 @@ impl HashDecoder {
         }
         match type_byte {
             type_byte::HASH => items.run(input, |input| {
-                let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
+                let name = string::parse_bytes(input)?;
+                let value = string::parse_bytes(input)?;
                 fields.add(builder, &name, &value, None)
             })?,
             type_byte::HASH_2 => items.run(input, |input| {
-                let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
+                let name = string::parse_bytes(input)?;
+                let value = string::parse_bytes(input)?;
                 let expire_at = i64::from_le_bytes(input.array()?);
                 fields.add(builder, &name, &value, (expire_at != NEVER).then_some(expire_at))
             })?,
@@ -201,7 +203,8 @@ impl HashDecoder {
                     let expire_at =
                         behind.map(|it| earliest.checked_add_unsigned(it).ok_or_else(too_late));
                     let expire_at = expire_at.transpose()?;
-                    let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
+                    let name = string::parse_bytes(input)?;
+                    let value = string::parse_bytes(input)?;
                     fields.add(builder, &name, &value, expire_at)
                 })?;
             }
@@ -364,7 +367,8 @@ impl Fields {
         mut elements: impl Iterator<Item = Element<'e>>,
         with_times: bool,
     ) -> Result<(), DecodeError> {
-        let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut name_digits = itoa::Buffer::new();
+        let mut value_digits = itoa::Buffer::new();
         while let (Some(name), Some(value)) = (elements.next(), elements.next()) {
             let expire_at = match with_times.then(|| elements.next()).flatten() {
                 None | Some(Element::Integer(0)) => None,
@@ -373,7 +377,8 @@ impl Fields {
                     return Err(self.malformed("hash field expiry time is not an integer"));
                 }
             };
-            let (name, value) = (name.text(&mut name_digits), value.text(&mut value_digits));
+            let name = name.text(&mut name_digits);
+            let value = value.text(&mut value_digits);
             self.add(builder, name, value, expire_at)?;
         }
         Ok(())
@@ -466,7 +471,8 @@ mod tests {
     #[test]
     fn field_times_in_the_format_of_redis_stop_at_its_limit() {
         let written = |at| {
-            let (type_byte, mut out) = (type_byte::HASH_METADATA, Vec::new());
+            let type_byte = type_byte::HASH_METADATA;
+            let mut out = Vec::new();
             let layout = LargeLayout { type_byte, earliest: 1, compress: false };
             layout.write_field(&mut out, FieldRef { name: b"f", value: b"v", expire_at: Some(at) });
             out
@@ -479,7 +485,9 @@ mod tests {
     /// is a duplicate.
     #[test]
     fn a_string_and_an_equal_integer_are_duplicate_names() {
-        let (string, integer, value) = ([0x81, b'7', 2], [7, 1], [0x81, b'v', 2]);
+        let string = [0x81, b'7', 2];
+        let integer = [7, 1];
+        let value = [0x81, b'v', 2];
         let header = [18, 0, 0, 0, 4, 0];
         let bytes = [&header[..], &string, &value, &integer, &value, &[0xff]].concat();
         assert!(has_duplicates(Listpack::new(&bytes), &Hasher::new([1, 2, 3, 4])));

@@ -153,7 +153,8 @@ impl SortedSetDecoder {
         }
         let is_few = count <= limits.zset_max_listpack_entries as u64;
         pairs.run(input, |input| {
-            let (member, score) = (string::parse_bytes(input)?, parse_score(input)?);
+            let member = string::parse_bytes(input)?;
+            let score = parse_score(input)?;
             if large.is_none() && is_few && member.len() <= limits.zset_max_listpack_value {
                 small_pairs.push((small_bytes.len()..small_bytes.len() + member.len(), score));
                 small_bytes.extend_from_slice(&member);

@@ -340,8 +340,8 @@ mod tests {
                     .pending_of(id, ..)
                     .map(|(id, pending)| {
                         let Pending { delivered_at, deliveries, .. } = pending;
-                        let (name, consumer) =
-                            (name.escape_ascii(), consumer.name().escape_ascii());
+                        let name = name.escape_ascii();
+                        let consumer = consumer.name().escape_ascii();
                         format!("{name} {consumer}: {id} {delivered_at} {deliveries}")
                     })
                     .collect::<Vec<_>>()

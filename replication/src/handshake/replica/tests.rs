@@ -331,7 +331,9 @@ fn drive(
     let mut cuts: Vec<_> = cuts.iter().map(|cut| cut % (wire.len() + 1)).collect();
     cuts.push(wire.len());
     cuts.sort_unstable();
-    let (mut handshake, mut taken, mut sent) = (Handshake::new(config()), 0, Vec::new());
+    let mut handshake = Handshake::new(config());
+    let mut taken = 0;
+    let mut sent = Vec::new();
     for cut in cuts {
         match handshake.receive(&wire[taken..cut]) {
             Ok(more) => taken += more,
@@ -360,7 +362,8 @@ proptest! {
         wire in lines(),
         cuts in prop::collection::vec(any::<usize>(), 0..12),
     ) {
-        let (mut whole, mut cut) = (drive(&wire, &[]), drive(&wire, &cuts));
+        let mut whole = drive(&wire, &[]);
+        let mut cut = drive(&wire, &cuts);
         if whole.0.is_err() {
             // The output before an error depends on the split points.
             whole.2.clear();

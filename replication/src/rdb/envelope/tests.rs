@@ -25,7 +25,8 @@ fn envelope(codec: u8, frame: &[u8]) -> Vec<u8> {
 }
 
 fn read(source: impl Read) -> Result<(Vec<u8>, RdbEnd), EnvelopeError> {
-    let (mut decompressor, mut plain) = (Decompressor::new(source)?, Vec::new());
+    let mut decompressor = Decompressor::new(source)?;
+    let mut plain = Vec::new();
     loop {
         let piece = decompressor.next_piece()?;
         if piece.is_empty() {

@@ -60,7 +60,8 @@ impl Machine {
     }
 
     pub(super) fn tick_candidate(&mut self, facts: &Facts) {
-        let (own, now_ms) = (self.report(facts), facts.now_ms);
+        let own = self.report(facts);
+        let now_ms = facts.now_ms;
         let has_other_members = !addresses(Some(&self.state.membership), self.state.id).is_empty();
         let Role::Candidate(election) = &mut self.role else { return };
         if let Some(address) = election.successor(now_ms) {
@@ -137,7 +138,8 @@ impl Machine {
             let reason = format!("{} stopped sending the most recent log", fetch.source);
             self.rest(reason, facts.now_ms);
         } else if fetch.poll_status(facts.now_ms) {
-            let (to, round) = (fetch.source.clone(), fetch.round);
+            let to = fetch.source.clone();
+            let round = fetch.round;
             self.actions.push_back(Action::Send { to, round, request });
         }
     }
@@ -152,7 +154,8 @@ impl Machine {
 
     /// Sends the current round's request to those `members` that have not had it.
     fn ask(&mut self, members: Vec<Address>) {
-        let (from, shard) = (self.state.id, self.state.shard);
+        let from = self.state.id;
+        let shard = self.state.shard;
         let Role::Candidate(Election { phase: Phase::Asking(round), .. }) = &mut self.role else {
             return;
         };
@@ -168,7 +171,8 @@ impl Machine {
     /// Ends an election whose `best` log this node has (rule 10).
     fn win(&mut self, best: Report, facts: &Facts) {
         let membership = best.membership.expect("a log with a quorum has a membership");
-        (self.state.log_term, self.state.membership) = (best.log_term, Some(membership.clone()));
+        self.state.log_term = best.log_term;
+        self.state.membership = Some(membership.clone());
         self.slots = best.slots;
         self.lead(membership, facts);
     }
@@ -180,7 +184,8 @@ impl Machine {
         if matches!(election.phase, Phase::Fetching(_)) {
             self.actions.push_back(Action::Freeze);
         }
-        (election.phase, election.obstacle) = (Phase::Resting { until_ms }, Some(obstacle));
+        election.phase = Phase::Resting { until_ms };
+        election.obstacle = Some(obstacle);
     }
 }
 

@@ -37,7 +37,9 @@ impl Watch {
 impl Machine {
     pub(super) fn send_heartbeats(&mut self, facts: &Facts) {
         let is_available = !self.should_be_replaced();
-        let (from, shard, term) = (self.state.id, self.state.shard, self.state.term);
+        let from = self.state.id;
+        let shard = self.state.shard;
+        let term = self.state.term;
         let Role::Leader(leadership) = &mut self.role else { return };
         if !leadership.has_begun() {
             return;
@@ -149,7 +151,9 @@ impl Machine {
         if !facts.is_in_cluster {
             return;
         }
-        let (own, request, now_ms) = (self.report(facts), self.request(Ask::Status), facts.now_ms);
+        let own = self.report(facts);
+        let request = self.request(Ask::Status);
+        let now_ms = facts.now_ms;
         let Role::Replica(following) = &mut self.role else { return };
         let watch = &mut following.watch;
         let Report { membership: Some(membership), .. } = &own else { return };
@@ -170,7 +174,8 @@ impl Machine {
             let probe = watch.probe.insert(Round::new(self.rounds, None, now_ms));
             for member in membership.members().filter(|it| it.id != own.id) {
                 if probe.ask(&member.address) {
-                    let (to, request) = (member.address.clone(), request.clone());
+                    let to = member.address.clone();
+                    let request = request.clone();
                     self.actions.push_back(Action::Send { to, round: self.rounds, request });
                 }
             }
@@ -190,7 +195,8 @@ mod tests {
 
     /// Returns member 1 of three, in term 9.
     fn member(primary: Option<Address>) -> Machine {
-        let (shard, membership) = (Some(ShardId(1)), Some(membership(1, &[1, 2, 3])));
+        let shard = Some(ShardId(1));
+        let membership = Some(membership(1, &[1, 2, 3]));
         let state = State { shard, term: term(9), membership, ..State::new(MemberId(1)) };
         let mut machine = Machine::new(Some(state), primary, 1, 0);
         machine.handle_loaded(&Facts::default());
@@ -209,7 +215,8 @@ mod tests {
 
     #[test]
     fn a_primary_waits_for_a_full_sync_only_while_the_member_confirms_it() {
-        let (mut machine, members) = (member(None), membership(1, &[1, 2, 3]));
+        let mut machine = member(None);
+        let members = membership(1, &[1, 2, 3]);
         let mut leadership = Leadership::new(MemberId(1), term(9), members, 0);
         leadership.handle_appended(10, 0);
         machine.role = Role::Leader(leadership);
@@ -226,11 +233,12 @@ mod tests {
 
     #[test]
     fn a_nominee_whose_fetch_cannot_finish_is_replaced() {
-        let (mut machine, well) = (member(None), facts(0, 0));
+        let mut machine = member(None);
+        let well = facts(0, 0);
         let Role::Candidate(election) = &mut machine.role else { unreachable!() };
         election.phase = Phase::Fetching(Fetch::new(1, address(2), report(2, 8, 100), 0));
-        let (unwritable, cut) =
-            (Facts { can_write: false, ..well }, Facts { has_link_failed: true, ..well });
+        let unwritable = Facts { can_write: false, ..well };
+        let cut = Facts { has_link_failed: true, ..well };
         let verdicts = [well, unwritable, well, cut, well].map(|facts| {
             machine.tick(&facts);
             machine.should_be_replaced()

@@ -56,11 +56,13 @@ impl Machine {
     pub fn handle_appending(&mut self, record: &Record, offset: u64) {
         let Role::Leader(leadership) = &mut self.role else { return };
         leadership.handle_appending(record, offset);
-        (self.state.log_term, self.state.membership) =
-            (record.term, Some(record.membership.clone()));
-        (self.is_complete, self.slots) = (true, record.slots.clone());
+        self.state.log_term = record.term;
+        self.state.membership = Some(record.membership.clone());
+        self.is_complete = true;
+        self.slots = record.slots.clone();
         if record.membership.k() > 0 {
-            (self.is_blank, self.is_forced) = (false, false);
+            self.is_blank = false;
+            self.is_forced = false;
         }
     }
 
@@ -105,7 +107,8 @@ impl Machine {
         if !is_stuck || self.stage != Stage::Running || !self.has_shard() {
             return false;
         }
-        (self.is_forced, self.is_blank) = (true, false);
+        self.is_forced = true;
+        self.is_blank = false;
         if matches!(&self.role, Role::Leader(leadership) if leadership.has_begun()) {
             self.append(self.solitary());
         } else {
@@ -138,15 +141,18 @@ impl Machine {
         self.state.shard = Some(ShardId(self.random.next()));
         self.state.membership = Some(self.solitary());
         self.state.log_term = self.begin_term();
-        (self.is_complete, self.is_blank) = (true, self.is_blank || facts.is_empty);
+        self.is_complete = true;
+        self.is_blank = self.is_blank || facts.is_empty;
         self.lead(self.solitary(), facts);
     }
 
     /// Becomes the leader of the stored term.
     pub(super) fn lead(&mut self, membership: Membership, facts: &Facts) {
-        let (id, term) = (self.state.id, self.state.term);
+        let id = self.state.id;
+        let term = self.state.term;
         self.role = Role::Leader(Leadership::new(id, term, membership, facts.now_ms));
-        (self.has_joined, self.awaits_slots) = (true, facts.is_in_cluster);
+        self.has_joined = true;
+        self.awaits_slots = facts.is_in_cluster;
         self.append_first_record(facts);
     }
 

@@ -211,7 +211,8 @@ impl Machine {
     }
 
     pub fn handle_stored(&mut self, state: State) {
-        (self.stored, self.store_failure) = (state, None);
+        self.stored = state;
+        self.store_failure = None;
     }
 
     /// Handles a failed [`Action::Store`], and drops the actions that depend on it.
@@ -256,8 +257,10 @@ impl Machine {
             self.state.leave(id)
         }
         self.handle_data_lost();
-        (self.is_blank, self.is_forced) = (false, false);
-        (self.highest_term, self.slots) = (Term::default(), None);
+        self.is_blank = false;
+        self.is_forced = false;
+        self.highest_term = Term::default();
+        self.slots = None;
     }
 
     /// Turns a candidate or a leader into an asynchronous primary.

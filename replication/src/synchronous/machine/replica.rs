@@ -31,16 +31,15 @@ pub(super) struct Following {
 
 impl Following {
     pub fn new(primary: Address, may_leave: bool, ordered_in: Option<Term>) -> Following {
-        let (joined, obstacle, first_heartbeat_ms, replaced_ms, watch) = Default::default();
         Following {
             primary,
             may_leave,
-            joined,
-            obstacle,
+            joined: None,
+            obstacle: None,
             ordered_in,
-            first_heartbeat_ms,
-            replaced_ms,
-            watch,
+            first_heartbeat_ms: None,
+            replaced_ms: None,
+            watch: Watch::default(),
         }
     }
 
@@ -50,8 +49,8 @@ impl Following {
 }
 
 impl Machine {
-    /// Returns the request that must precede a handshake, if the node has a shard or its primary has
-    /// invited it. `address` is this node's own.
+    /// Returns the request that must precede a handshake, if the node has a shard or its primary
+    /// has invited it. `address` is this node's own.
     pub fn join_request(&self, address: Address, asks_takeover: bool) -> Option<Request> {
         let Role::Replica(following) = &self.role else { return None };
         Some(self.request(Ask::Join(JoinRequest {
@@ -78,9 +77,12 @@ impl Machine {
             Reply::Joined { shard, term, serial }
                 if self.state.shard.is_none_or(|own| own == shard) && term >= self.state.term =>
             {
-                (following.joined, following.may_leave) = (Some((term, serial)), false);
-                (self.state.shard, self.state.term) = (Some(shard), term);
-                (self.is_blank, self.has_joined) = (false, true);
+                following.joined = Some((term, serial));
+                following.may_leave = false;
+                self.state.shard = Some(shard);
+                self.state.term = term;
+                self.is_blank = false;
+                self.has_joined = true;
                 // The AOF does not record the position of an incomplete log.
                 self.state.synced_from.take_if(|_| !self.is_complete);
                 (Join::Proceed(Some(Ticket { id: self.state.id, term, is_fetch: false })), None)
@@ -142,13 +144,15 @@ impl Machine {
             // acknowledged before.
             self.is_complete = record.serial > serial;
         }
-        (self.state.log_term, self.state.membership) = (record.term, Some(record.membership));
+        self.state.log_term = record.term;
+        self.state.membership = Some(record.membership);
         self.slots = record.slots;
     }
 
     /// Handles data that no longer matches the log.
     pub fn handle_data_lost(&mut self) {
-        (self.is_complete, self.replaced) = (false, None);
+        self.is_complete = false;
+        self.replaced = None;
     }
 
     /// Makes a replica forget its shard. Returns false if this node is not a replica in one.
@@ -157,7 +161,8 @@ impl Machine {
         if self.state.shard.is_none() || self.stage != Stage::Running {
             return false;
         }
-        (following.joined, following.obstacle) = (None, None);
+        following.joined = None;
+        following.obstacle = None;
         self.leave_shard(false);
         self.actions.push_back(Action::Freeze);
         self.store();
@@ -178,7 +183,8 @@ mod tests {
     #[test]
     fn a_repeated_order_keeps_the_permission_to_leave() {
         for (repeated, leaves) in [(4, true), (5, false)] {
-            let (shard, membership) = (Some(ShardId(1)), Some(membership(1, &[1, 2, 3])));
+            let shard = Some(ShardId(1));
+            let membership = Some(membership(1, &[1, 2, 3]));
             let state = State { shard, term: term(9), membership, ..State::new(MemberId(1)) };
             let mut machine = Machine::new(Some(state), None, 1, 0);
             machine.handle_follow(address(4), true);

@@ -156,7 +156,8 @@ impl Machine {
             return;
         }
         self.leave_shard(false);
-        (self.state.shard, self.state.term) = (request.shard, join.term);
+        self.state.shard = request.shard;
+        self.state.term = join.term;
         self.state.membership = join.membership.clone();
         self.step_down("this node has lost its data and must fetch it".to_owned(), facts.now_ms);
         self.store();

@@ -23,8 +23,10 @@ impl Machine {
         let is_rolled_back = sealed_at.is_some_and(|sealed_at| position < sealed_at);
         self.state.log_term = summary.log_term;
         if !is_rolled_back && self.state.synced_from.is_some_and(|from| from <= position) {
-            (self.state.membership, self.slots) = (Some(summary.membership), summary.slots);
-            (self.is_complete, self.has_crashed_since_promise) = (true, true);
+            self.state.membership = Some(summary.membership);
+            self.slots = summary.slots;
+            self.is_complete = true;
+            self.has_crashed_since_promise = true;
         }
     }
 
@@ -33,7 +35,8 @@ impl Machine {
         self.stage = Stage::Running;
         let slots = self.state.sealed_slots.take();
         if self.state.seal.take() == Some((facts.replid, facts.offset)) {
-            (self.is_complete, self.slots) = (true, slots);
+            self.is_complete = true;
+            self.slots = slots;
         }
         // No other node depends on a solitary primary's acknowledgements. A replica does not
         // store a membership before it acknowledges it, so its stored one may be out of date.
@@ -112,7 +115,8 @@ mod tests {
         };
         let mut machine = Machine::new(Some(state), Some(address(1)), 1, 0);
         let facts = Facts { syncs_each_write: true, ..facts(0, position.1) };
-        let (shard, log_term) = (ShardId(shard), position.0);
+        let shard = ShardId(shard);
+        let log_term = position.0;
         machine.handle_recovered(LogSummary { shard, log_term, membership, slots: None }, &facts);
         machine.handle_loaded(&facts);
         machine

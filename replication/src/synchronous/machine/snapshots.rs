@@ -38,8 +38,10 @@ impl Machine {
             && Some(summary.shard) == self.state.shard
             && (summary.log_term, offset) >= old_position
         {
-            (self.state.log_term, self.slots) = (summary.log_term, summary.slots);
-            (self.state.membership, self.is_complete) = (Some(summary.membership), true);
+            self.state.log_term = summary.log_term;
+            self.slots = summary.slots;
+            self.state.membership = Some(summary.membership);
+            self.is_complete = true;
         }
     }
 }
