@@ -119,8 +119,10 @@ impl Planner {
                 start = range.end;
                 let args = batch.args(at, rest);
                 let command = table::resolve(&args).ok().map(|spec| Command { spec, args });
-                let step =
-                    command.filter(|_| input[range.start] == b'*').and_then(|it| self.step(&it));
+                let step = match command {
+                    Some(command) if input[range.start] == b'*' => self.step(&command),
+                    _ => None,
+                };
                 match (step, is_in_transaction) {
                     (Some(Step::Write { share }), _) => {
                         self.unit.push(Write { share, database, range })
@@ -283,7 +285,7 @@ mod tests {
             let plan = planner.finish();
             prop_assert_eq!(plan.bytes, input.len());
             for (runs, expected) in plan.shares.iter().zip(expected) {
-                let bytes = runs.iter().flat_map(|run| run.commands.iter().map(|it| (run.database, *it)));
+                let bytes = runs.iter().flat_map(|run| run.commands.iter().map(|byte| (run.database, *byte)));
                 prop_assert_eq!(bytes.collect::<Vec<_>>(), expected);
             }
         }

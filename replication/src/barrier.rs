@@ -59,7 +59,7 @@ impl<T> OutputBarrier<T> {
 
     /// Releases the entries that waited only for the AOF to reach `written`.
     pub fn release_written(&mut self, written: u64, send: impl FnMut(T)) {
-        self.remove(|it| it.until == Until::Written && it.offset <= written, send);
+        self.remove(|entry| entry.until == Until::Written && entry.offset <= written, send);
     }
 
     /// Releases the entries that waited for a commit up to `committed`, except writes beyond
@@ -87,7 +87,10 @@ impl<T> OutputBarrier<T> {
     /// Removes the uncommitted entries whose deadline has come. Their outcome is unknown.
     pub fn take_overdue(&mut self, now_ms: u64) -> Vec<T> {
         let mut overdue = Vec::new();
-        self.remove(|it| it.deadline_ms().is_some_and(|ms| ms <= now_ms), |it| overdue.push(it));
+        self.remove(
+            |entry| entry.deadline_ms().is_some_and(|ms| ms <= now_ms),
+            |output| overdue.push(output),
+        );
         overdue
     }
 
@@ -112,7 +115,7 @@ impl AwaitedOffsets {
     #[inline]
     fn add(&mut self, offset: u64, until: Until) {
         let lowest = if until == Until::Written { &mut self.written } else { &mut self.committed };
-        *lowest = Some(lowest.map_or(offset, |it| it.min(offset)));
+        *lowest = Some(lowest.map_or(offset, |known| known.min(offset)));
     }
 }
 
@@ -138,28 +141,36 @@ mod tests {
     fn a_read_overtakes_a_write_that_waits_for_the_aof() {
         let mut barrier = holding(&[(1, WRITE), (2, READ)]);
         let mut sent = Vec::new();
-        assert_eq!(barrier.release_committed(2, 0, |it| sent.push(it)), 1);
-        assert_eq!(barrier.release_committed(2, 0, |it| sent.push(it)), 0);
-        barrier.release_written(1, |it| sent.push(it));
+        assert_eq!(barrier.release_committed(2, 0, |output| sent.push(output)), 1);
+        assert_eq!(barrier.release_committed(2, 0, |output| sent.push(output)), 0);
+        barrier.release_written(1, |output| sent.push(output));
         assert_eq!(sent, [2, 1]);
     }
 
     #[test]
     fn the_end_of_the_aof_releases_nothing_uncommitted() {
         let mut barrier = holding(&[(1, WRITE), (2, READ), (3, Until::Written)]);
-        barrier.release_written(u64::MAX, |it| assert_eq!(it, 3));
+        barrier.release_written(u64::MAX, |output| assert_eq!(output, 3));
         assert_eq!(barrier.awaited(), AwaitedOffsets { written: None, committed: Some(1) });
     }
 
     #[test]
     fn a_committed_write_survives_a_deposition() {
         let mut barrier = holding(&[(1, WRITE), (2, READ)]);
-        barrier.release_committed(1, 0, |it| panic!("sent {it}"));
+        barrier.release_committed(1, 0, |output| panic!("sent {output}"));
         assert_eq!(barrier.next_deadline_ms(), Some(200));
         assert_eq!(barrier.take_overdue(u64::MAX), [2]);
         // The next term's commit offset starts at 0.
-        barrier.release_committed(0, 0, |it| panic!("sent {it}"));
+        barrier.release_committed(0, 0, |output| panic!("sent {output}"));
         assert_eq!(barrier.awaited(), AwaitedOffsets { written: Some(1), committed: None });
+    }
+
+    /// The model of an entry: the offsets that it requires, and its deadline.
+    struct Held {
+        id: u64,
+        written: u64,
+        committed: u64,
+        deadline_ms: u64,
     }
 
     proptest! {
@@ -169,8 +180,7 @@ mod tests {
             steps in prop::collection::vec((0..6u8, 0..8u64), 1..200),
         ) {
             let mut barrier = OutputBarrier::<u64>::default();
-            // The ID, the required written and commit offsets, and the deadline.
-            let mut model: Vec<[u64; 4]> = Vec::new();
+            let mut model: Vec<Held> = Vec::new();
             let mut written = 0u64;
             let mut committed = 0u64;
             let mut now_ms = 0u64;
@@ -180,35 +190,39 @@ mod tests {
                 match step {
                     0 => {
                         barrier.hold(offset, Until::WrittenAndCommitted { deadline_ms }, id);
-                        model.push([id, offset, offset, deadline_ms]);
+                        model.push(Held { id, written: offset, committed: offset, deadline_ms });
                     }
                     1 => {
                         barrier.hold(offset, Until::Written, id);
-                        model.push([id, offset, 0, deadline_ms]);
+                        model.push(Held { id, written: offset, committed: 0, deadline_ms });
                     }
                     2 => {
                         barrier.hold(offset, Until::Committed { deadline_ms }, id);
-                        model.push([id, 0, offset, deadline_ms]);
+                        model.push(Held { id, written: 0, committed: offset, deadline_ms });
                     }
                     3 => written += amount,
                     4 => committed += amount,
                     _ => now_ms += amount / 2,
                 }
                 let mut sent = Vec::new();
-                if barrier.awaited().committed.is_some_and(|it| it <= committed) {
-                    barrier.release_committed(committed, written, |it| sent.push(it));
+                if barrier.awaited().committed.is_some_and(|offset| offset <= committed) {
+                    barrier.release_committed(committed, written, |output| sent.push(output));
                 }
-                if barrier.awaited().written.is_some_and(|it| it <= written) {
-                    barrier.release_written(written, |it| sent.push(it));
+                if barrier.awaited().written.is_some_and(|offset| offset <= written) {
+                    barrier.release_written(written, |output| sent.push(output));
                 }
-                let due = model.extract_if(.., |it| it[1] <= written && it[2] <= committed);
-                prop_assert_eq!(sent, due.map(|it| it[0]).collect::<Vec<_>>());
-                let late = model.extract_if(.., |it| it[2] > committed && it[3] <= now_ms);
-                let late: Vec<_> = late.map(|it| it[0]).collect();
+                let due = model.extract_if(.., |held| {
+                    held.written <= written && held.committed <= committed
+                });
+                prop_assert_eq!(sent, due.map(|held| held.id).collect::<Vec<_>>());
+                let late = model.extract_if(.., |held| {
+                    held.committed > committed && held.deadline_ms <= now_ms
+                });
+                let late: Vec<_> = late.map(|held| held.id).collect();
                 prop_assert_eq!(barrier.take_overdue(now_ms), late);
                 // An offset that is already reached would keep the worker from sleeping.
-                prop_assert!(barrier.awaited().written.is_none_or(|it| it > written));
-                prop_assert!(barrier.awaited().committed.is_none_or(|it| it > committed));
+                prop_assert!(barrier.awaited().written.is_none_or(|offset| offset > written));
+                prop_assert!(barrier.awaited().committed.is_none_or(|offset| offset > committed));
             }
         }
     }

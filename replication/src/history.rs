@@ -182,7 +182,7 @@ impl History {
         replid: Option<Replid>,
         dialect: Option<Dialect>,
     ) -> StreamChanges {
-        let dialect = dialect.filter(|it| *it != self.dialect.dialect);
+        let dialect = dialect.filter(|dialect| *dialect != self.dialect.dialect);
         if let Some(dialect) = dialect {
             self.dialect = LogDialect { dialect, since: self.log.end(), ..self.dialect };
             self.log.annotate_aof(dialect.annotation());

@@ -115,8 +115,9 @@ impl Throttle {
     }
 
     fn has_old_values(&self, produced: Produced) -> bool {
-        self.limits
-            .is_some_and(|it| it.counts_old_values && produced.old_value_bytes > it.bytes_max)
+        self.limits.is_some_and(|limits| {
+            limits.counts_old_values && produced.old_value_bytes > limits.bytes_max
+        })
     }
 
     pub fn pressure(&self, produced: Produced, now_ms: u64) -> Pressure {

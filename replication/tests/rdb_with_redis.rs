@@ -88,7 +88,8 @@ fn random_bytes(state: &mut u64, length: usize, first: u8, bound: usize) -> Vec<
 
 /// Returns a random value: an integer of any width, a compressible text, or noise.
 fn value(state: &mut u64) -> Vec<u8> {
-    let [kind, shift, short, long] = [8, 64, 300, 20_000].map(|it| below(next_random(state), it));
+    let [kind, shift, short, long] =
+        [8, 64, 300, 20_000].map(|limit| below(next_random(state), limit));
     match kind {
         0 | 1 => (next_random(state) as i64 >> shift).to_string().into_bytes(),
         2 => format!("{short}.{long}").into_bytes(),

@@ -23,7 +23,7 @@ impl Checkpoint {
     /// Returns the lines that record this checkpoint in a file whose last one is `previous`.
     pub fn lines(&self, previous: Option<&Checkpoint>) -> String {
         let mut lines = String::new();
-        if previous.is_none_or(|it| it.summary != self.summary) {
+        if previous.is_none_or(|previous| previous.summary != self.summary) {
             let text = self.summary.encode();
             let characters: Vec<char> = text.chars().collect();
             for (index, part) in characters.chunks(CHARACTERS_MAX).enumerate() {
@@ -46,16 +46,17 @@ pub struct CheckpointReader {
 impl CheckpointReader {
     pub fn handle_annotation(&mut self, line: &[u8]) {
         let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches(['\r', '\n']);
-        if let Some((index, part)) = line.strip_prefix("#QUORUM:").and_then(|it| it.split_once(':'))
+        if let Some((index, part)) =
+            line.strip_prefix("#QUORUM:").and_then(|rest| rest.split_once(':'))
         {
             self.text.take_if(|_| index == "0");
             self.text.get_or_insert_default().push_str(part);
         } else if let Some(offset) = line.strip_prefix("#OFFSET:") {
             let summary = match self.text.take() {
                 Some(text) => LogSummary::decode(text.as_bytes()),
-                None => self.last.take().map(|it| it.summary),
+                None => self.last.take().map(|last| last.summary),
             };
-            let offset = offset.parse::<i64>().ok().and_then(|it| it.try_into().ok());
+            let offset = offset.parse::<i64>().ok().and_then(|offset| offset.try_into().ok());
             self.last = offset.zip(summary).map(|(offset, summary)| Checkpoint { offset, summary });
         }
     }

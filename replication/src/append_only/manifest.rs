@@ -119,7 +119,11 @@ impl Manifest {
                 name = Some(value.clone()).filter(|name| !matches!(&name[..], "" | "." | ".."));
             } else if key.eq_ignore_ascii_case("seq") {
                 // The limit leaves room for later sequence numbers.
-                sequence = value.parse().ok().filter(|it| *it <= i64::MAX as u64).ok_or(INVALID)?;
+                sequence = value
+                    .parse()
+                    .ok()
+                    .filter(|number| *number <= i64::MAX as u64)
+                    .ok_or(INVALID)?;
             } else if key.eq_ignore_ascii_case("type") {
                 kind = Some(match value.as_bytes().first() {
                     Some(b'b') => AofFileKind::Base,

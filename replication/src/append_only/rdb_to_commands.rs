@@ -47,11 +47,11 @@ impl RdbToCommands {
                 RdbItem::Aux { name, value } if *name == *INDEXES_AUX_FIELD.as_bytes() => {
                     let catalog = ReplyParser::new(ReplyLimits::default()).next(&mut &value[..]);
                     for command in
-                        catalog.iter().flatten().flat_map(|it| it.members().iter().skip(2))
+                        catalog.iter().flatten().flat_map(|reply| reply.members().iter().skip(2))
                     {
                         write_command(
                             commands,
-                            command.members().iter().map(|it| it.bytes().unwrap_or_default()),
+                            command.members().iter().map(|word| word.bytes().unwrap_or_default()),
                         );
                     }
                 }

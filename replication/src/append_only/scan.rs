@@ -454,7 +454,8 @@ pub(super) fn header(sign: u8, bytes: &[u8]) -> Option<(usize, usize)> {
             Some((10 * value(tens) + value(ones), 5))
         }
         _ => {
-            let end = digits.iter().take(DIGITS_MAX).take_while(|it| it.is_ascii_digit()).count();
+            let end =
+                digits.iter().take(DIGITS_MAX).take_while(|byte| byte.is_ascii_digit()).count();
             let number = parse_integer(&digits[..end])?;
             digits[end..].starts_with(b"\r\n").then_some((number as usize, end + 3))
         }

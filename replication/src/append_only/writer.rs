@@ -439,7 +439,7 @@ mod tests {
             for event in events {
                 disk.apply(event, &mut writer);
                 let stored = writer.status().durability.stored as usize;
-                prop_assert!(disk.is_durable[..stored].iter().all(|it| *it));
+                prop_assert!(disk.is_durable[..stored].iter().all(|is_durable| *is_durable));
             }
         }
     }

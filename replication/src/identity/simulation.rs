@@ -55,7 +55,9 @@ impl Simulation {
             (5, _) => {
                 let of = self.random.index(self.nodes.len());
                 // Replication must not form a cycle.
-                if successors(Some(of), |it| self.nodes[*it].primary).all(|it| it != node) {
+                if successors(Some(of), |replica| self.nodes[*replica].primary)
+                    .all(|upstream| upstream != node)
+                {
                     self.set_primary(node, Some(of));
                 }
             }

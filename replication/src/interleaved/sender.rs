@@ -177,8 +177,9 @@ impl Sender {
             }
             match kind {
                 FrameKind::Log => {
-                    self.log_checksum =
-                        body.iter().fold(self.log_checksum, |crc, it| crc64::checksum(crc, it));
+                    self.log_checksum = body
+                        .iter()
+                        .fold(self.log_checksum, |crc, piece| crc64::checksum(crc, piece));
                 }
                 _ => outgoing.snapshot_bytes = bytes,
             }

@@ -36,13 +36,13 @@ impl Substitutes {
 
     /// Returns the offset of the next substitute.
     pub fn next_offset(&self) -> Option<u64> {
-        self.lock().front().map(|it| it.range.start)
+        self.lock().front().map(|next| next.range.start)
     }
 
     /// Takes the next substitute, if it starts before `end`.
     pub fn take_before(&self, end: u64) -> Option<Substitute> {
         let mut queue = self.lock();
-        let next = queue.front().filter(|it| it.range.start < end)?;
+        let next = queue.front().filter(|next| next.range.start < end)?;
         self.bytes.fetch_sub(next.bytes.len() as u64, Relaxed);
         queue.pop_front()
     }

@@ -152,7 +152,8 @@ mod tests {
         let all = NewerVersions::all();
         let valkey = NewerVersions::VALKEY_80;
         let read = |version, offers| {
-            [None, Some(none), Some(twelve)].map(|it| readable_versions(version, offers, it))
+            [None, Some(none), Some(twelve)]
+                .map(|configured| readable_versions(version, offers, configured))
         };
         let plain = ReplicaCapabilities::default();
         let redis_8 = ReplicaCapabilities { rdb_channel_repl: true, ..plain };

@@ -185,7 +185,10 @@ impl RdbParser {
             ParserState::ModuleData { more } => {
                 let is_end = match &mut self.definitions {
                     Some(data) if data.module != module::VALKEY_INDEX_MODULE => {
-                        module::parse_field(input)?.map(|it| data.fields.push(it)).is_none()
+                        let field = module::parse_field(input)?;
+                        let is_end = field.is_none();
+                        data.fields.extend(field);
+                        is_end
                     }
                     _ => module::skip_part(input)? == module::ModulePart::End,
                 };

@@ -243,7 +243,7 @@ impl Merger {
         let progress = Progress::of(self.keys_done, self.keys_total);
         let is_shrinking = 16 * self.keys_omitted > self.keys_done;
         let output = SnapshotOutput { pieces, progress, is_shrinking, consistent_at };
-        for (sink, _) in self.sinks.iter().enumerate().filter(|(_, it)| !it.has_failed) {
+        for (sink, _) in self.sinks.iter().enumerate().filter(|(_, sink)| !sink.has_failed) {
             self.actions.push_back(MergerAction::Send { sink, output: output.clone() });
         }
     }

@@ -61,7 +61,10 @@ impl Saves {
         }
         let changes = changes.saturating_sub(self.report.saved_changes);
         let seconds = now_s - self.report.last_save_s;
-        points.iter().find(|it| changes >= it.changes as u64 && seconds > it.seconds).copied()
+        points
+            .iter()
+            .find(|point| changes >= point.changes as u64 && seconds > point.seconds)
+            .copied()
     }
 
     pub fn handle_started(&mut self, now_ms: u64, now_s: i64) {

@@ -155,7 +155,9 @@ impl Round {
     /// Records the end of a request, with the report if there was one.
     pub fn handle_reply(&mut self, from: Address, report: Option<Report>, now_ms: u64) {
         self.outstanding = self.outstanding.saturating_sub(1);
-        if let Some(report) = report.filter(|it| self.term.is_none_or(|term| it.term == term)) {
+        if let Some(report) =
+            report.filter(|report| self.term.is_none_or(|term| report.term == term))
+        {
             self.leases.push(lease_in(&report, now_ms));
             self.reports.insert(report.id, (from, report));
         }
@@ -171,7 +173,10 @@ impl Round {
     fn leases_end_ms(&self, own: &Report, membership: &Membership, now_ms: u64) -> u64 {
         let has_promised = |id| id == own.id || self.reports.contains_key(&id);
         let is_void = |holder: Option<MemberId>| {
-            holder.map_or_else(|| membership.members().all(|it| has_promised(it.id)), has_promised)
+            holder.map_or_else(
+                || membership.members().all(|member| has_promised(member.id)),
+                has_promised,
+            )
         };
         let leases = self.leases.iter().copied().chain([lease_in(own, now_ms)]);
         leases.filter(|(holder, _)| !is_void(*holder)).map(|(_, end_ms)| end_ms).max().unwrap_or(0)
@@ -182,11 +187,13 @@ impl Round {
     pub fn decide(&mut self, own: &Report, hurries: bool, now_ms: u64) -> Outcome {
         let others = self.reports.values().map(|(address, report)| (report, Some(address)));
         // The last of equal logs is chosen, so the candidate prefers its own.
-        let complete: Vec<_> = others.chain([(own, None)]).filter(|it| it.0.is_complete).collect();
+        let complete: Vec<_> =
+            others.chain([(own, None)]).filter(|(report, _)| report.is_complete).collect();
         let best = complete.iter().max_by_key(|(report, _)| report.position());
         let has_promised = |id| complete.iter().any(|(report, _)| report.id == id);
         let membership = best.map_or(&own.membership, |(best, _)| &best.membership).as_ref();
-        let has_quorum = membership.is_some_and(|it| it.missing_promises(has_promised) == 0);
+        let has_quorum =
+            membership.is_some_and(|membership| membership.missing_promises(has_promised) == 0);
         if let Some(membership) = membership.filter(|_| has_quorum) {
             let leases_end_ms = self.leases_end_ms(own, membership, now_ms);
             if self.term.is_some() && now_ms < leases_end_ms {
@@ -290,7 +297,7 @@ mod tests {
     /// Returns the port of the best log's source, or the reason for a failure, at the deadline.
     fn outcome(own: Report, replies: &[Report]) -> Result<Option<u16>, String> {
         match round_with(replies).decide(&own, false, PROMISE_MS) {
-            Outcome::Quorum { source, .. } => Ok(source.map(|it| it.port())),
+            Outcome::Quorum { source, .. } => Ok(source.map(|address| address.port())),
             Outcome::Failed(reason) => Err(reason),
             Outcome::Undecided => panic!("the round is undecided at its deadline"),
         }

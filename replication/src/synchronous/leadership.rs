@@ -142,7 +142,9 @@ impl Leadership {
             id,
             term,
             address: own.map_or_else(Address::unknown, |own| own.address.clone()),
-            peers: others.map(|it| (it.id, Peer::new(it.address.clone(), now_ms))).collect(),
+            peers: others
+                .map(|member| (member.id, Peer::new(member.address.clone(), now_ms)))
+                .collect(),
             membership,
             serial: 0,
             begun_at: None,
@@ -277,7 +279,7 @@ impl Leadership {
 
     pub fn handle_heartbeat_reply(&mut self, round: u64, report: Option<&Report>) {
         for (id, peer) in &mut self.peers {
-            let granted = report.filter(|it| it.id == *id && it.term <= self.term);
+            let granted = report.filter(|report| report.id == *id && report.term <= self.term);
             peer.heartbeats.handle_reply(round, granted);
         }
     }
@@ -286,7 +288,7 @@ impl Leadership {
     /// sync. This node cannot tell by itself, because the member's link may be cut.
     pub fn awaits_full_sync(&self, now_ms: u64) -> bool {
         now_ms < self.answered_until_ms()
-            && self.peers.values().any(|it| it.heartbeats.is_syncing())
+            && self.peers.values().any(|peer| peer.heartbeats.is_syncing())
     }
 
     /// Returns the time until which no other primary can be elected (rule 19).

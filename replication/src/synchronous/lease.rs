@@ -48,9 +48,10 @@ impl Heartbeats {
 
     /// `granted` is the member's report, if it has granted the lease.
     pub fn handle_reply(&mut self, round: u64, granted: Option<&Report>) {
-        if self.round.take_if(|it| *it == round).is_some() {
+        if self.round.take_if(|awaited| *awaited == round).is_some() {
             self.has_failed = granted.is_none();
-            self.is_syncing = granted.is_some_and(|it| it.contact.is_none_or(|it| it.is_syncing));
+            self.is_syncing = granted
+                .is_some_and(|report| report.contact.is_none_or(|contact| contact.is_syncing));
             if granted.is_some() {
                 self.lease_until_ms = self.sent_ms + USED_MS;
             }
@@ -104,10 +105,11 @@ impl Received {
     }
 }
 
-/// Returns the holder and the end of the lease in a `report` that has arrived at `now_ms`. A release
-/// without leases answers heartbeats too, so it may have granted one just now.
+/// Returns the holder and the end of the lease in a `report` that has arrived at `now_ms`. A
+/// release without leases answers heartbeats too, so it may have granted one just now.
 pub(super) fn lease_in(report: &Report, now_ms: u64) -> (Option<MemberId>, u64) {
-    let (holder, left_ms) = report.contact.map_or((None, u64::MAX), |it| (it.holder, it.lease_ms));
+    let (holder, left_ms) =
+        report.contact.map_or((None, u64::MAX), |contact| (contact.holder, contact.lease_ms));
     (holder, now_ms + left_ms.min(GRANTED_MS))
 }
 

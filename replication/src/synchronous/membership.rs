@@ -107,7 +107,8 @@ impl MemberSet {
     }
 
     fn committed(&self, acknowledged: impl Fn(MemberId) -> u64) -> u64 {
-        let mut offsets: Vec<_> = self.members.iter().map(|it| acknowledged(it.id)).collect();
+        let mut offsets: Vec<_> =
+            self.members.iter().map(|member| acknowledged(member.id)).collect();
         offsets.sort_unstable();
         offsets[offsets.len() - 1 - self.k]
     }
@@ -155,7 +156,7 @@ impl Membership {
     }
 
     pub fn is_in_each_set(&self, id: MemberId) -> bool {
-        self.sets().all(|set| set.count(|it| it == id) > 0)
+        self.sets().all(|set| set.count(|other| other == id) > 0)
     }
 
     /// Returns the number of replicas that must have a write.
@@ -192,7 +193,8 @@ impl Membership {
 impl fmt::Display for Membership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, set) in self.sets().enumerate() {
-            let names = set.members.iter().map(|it| format!("{} at {}", it.id, it.address));
+            let names =
+                set.members.iter().map(|member| format!("{} at {}", member.id, member.address));
             let names = names.collect::<Vec<_>>().join(", ");
             write!(f, "{}{names} (K = {})", if at > 0 { ", changing to " } else { "" }, set.k)?;
         }
@@ -227,7 +229,7 @@ mod tests {
     proptest! {
         #[test]
         fn promise_quorums_meet_the_commit_quorums_of_each_set(membership in any_membership()) {
-            for promised in (0..1 << IDS).filter(|it| membership.missing_promises(among(*it)) == 0) {
+            for promised in (0..1 << IDS).filter(|subset| membership.missing_promises(among(*subset)) == 0) {
                 for set in membership.sets() {
                     let others = among(!promised);
                     prop_assert!(!Membership::of(set.clone()).is_commit_quorum(others));
@@ -261,7 +263,7 @@ mod tests {
     #[test]
     fn a_joint_membership_lists_each_member_once() {
         let joint = Membership { current: set(1, &[1, 2]), next: Some(set(2, &[1, 2, 3])) };
-        assert_eq!(joint.members().map(|it| it.id.0).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(joint.members().map(|member| member.id.0).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(joint.k(), 2);
     }
 

@@ -195,7 +195,7 @@ impl Report {
     }
 
     pub(super) fn has_primary(&self) -> bool {
-        self.contact.map_or(self.activity != Activity::Idle, |it| it.has_primary)
+        self.contact.map_or(self.activity != Activity::Idle, |contact| contact.has_primary)
     }
 }
 

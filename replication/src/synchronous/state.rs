@@ -123,7 +123,7 @@ impl State {
             ..State::default()
         };
         if let Some(SealLine { seal, synced_from, slots }) = field(lines.next(), "seal")? {
-            state.seal = Some(seal).filter(|it| *it != NO_SEAL);
+            state.seal = Some(seal).filter(|seal| *seal != NO_SEAL);
             state.synced_from = synced_from;
             state.sealed_slots = slots;
         }

@@ -195,13 +195,15 @@ impl HashDecoder {
                 fields.add(builder, &name, &value, (expire_at != NEVER).then_some(expire_at))
             })?,
             type_byte::HASH_METADATA => {
-                let earliest = *once(earliest, input, |it| it.array().map(i64::from_le_bytes))?;
+                let earliest =
+                    *once(earliest, input, |input| input.array().map(i64::from_le_bytes))?;
                 fields.reserve(builder, items.count(input)?);
                 items.run(input, |input| {
                     let behind = length::parse_plain(input)?.checked_sub(1);
                     let too_late = || fields.malformed("hash field expiry time is out of range");
-                    let expire_at =
-                        behind.map(|it| earliest.checked_add_unsigned(it).ok_or_else(too_late));
+                    let expire_at = behind.map(|delta_ms| {
+                        earliest.checked_add_unsigned(delta_ms).ok_or_else(too_late)
+                    });
                     let expire_at = expire_at.transpose()?;
                     let name = string::parse_bytes(input)?;
                     let value = string::parse_bytes(input)?;
@@ -209,7 +211,8 @@ impl HashDecoder {
                 })?;
             }
             type_byte::HASH_TEMPLATE_ARRAY_REF => {
-                let (number, done) = once(template, input, |it| Ok((length::parse_plain(it)?, 0)))?;
+                let (number, done) =
+                    once(template, input, |input| Ok((length::parse_plain(input)?, 0)))?;
                 for name in &templates.names(*number, fields.at)?[*done..] {
                     fields.add(builder, name, &string::parse_bytes(input)?, None)?;
                     *done += 1;

@@ -20,7 +20,9 @@ impl Machine {
         };
         let election = match &mut self.role {
             Role::Asynchronous => return,
-            Role::Leader(it) => return it.handle_heartbeat_reply(round, report.as_ref()),
+            Role::Leader(leadership) => {
+                return leadership.handle_heartbeat_reply(round, report.as_ref());
+            }
             Role::Replica(following) => {
                 let Some(probe) = following.watch.probe(round) else { return };
                 return probe.handle_reply(from, report, facts.now_ms);
@@ -38,11 +40,13 @@ impl Machine {
         if is_dissolved {
             return self.dissolve_as_primary();
         }
-        self.highest_term = report.iter().map(|it| it.term).fold(self.highest_term, Term::max);
+        self.highest_term =
+            report.iter().map(|report| report.term).fold(self.highest_term, Term::max);
         match &mut election.phase {
             Phase::Asking(round) => {
                 // The member may know of others that this node does not.
-                let named = addresses(report.as_ref().map(|it| &it.membership), self.state.id);
+                let named =
+                    addresses(report.as_ref().map(|report| &report.membership), self.state.id);
                 round.handle_reply(from, report, facts.now_ms);
                 self.ask(named);
             }

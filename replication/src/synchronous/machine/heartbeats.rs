@@ -30,7 +30,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub fn probe(&mut self, round: u64) -> Option<&mut Round> {
-        self.probe.as_mut().filter(|it| it.number == round)
+        self.probe.as_mut().filter(|probe| probe.number == round)
     }
 }
 
@@ -84,14 +84,16 @@ impl Machine {
         match &self.role {
             Role::Asynchronous => false,
             Role::Leader(_) => *term > self.state.term,
-            Role::Candidate(it) => !it.is_fresh(facts.now_ms) && !it.is_under_way(),
-            Role::Replica(it) => {
+            Role::Candidate(election) => {
+                !election.is_fresh(facts.now_ms) && !election.is_under_way()
+            }
+            Role::Replica(following) => {
                 let is_overdue = |since_ms| facts.now_ms >= since_ms + STARTUP_PATIENCE_MS;
-                it.primary != *address
-                    && it.joined.is_none_or(|(joined, _)| joined < *term)
-                    && match it.ordered_in {
+                following.primary != *address
+                    && following.joined.is_none_or(|(joined, _)| joined < *term)
+                    && match following.ordered_in {
                         Some(ordered_in) => ordered_in < *term,
-                        None => it.first_heartbeat_ms.is_some_and(is_overdue),
+                        None => following.first_heartbeat_ms.is_some_and(is_overdue),
                     }
             }
         }
@@ -124,9 +126,10 @@ impl Machine {
                 fetch.has_failed || !can_write
             }
             Role::Candidate(election) => election.obstacle.is_some(),
-            Role::Leader(it) => {
-                let is_syncing = is_sending_snapshot && it.awaits_full_sync(now_ms);
-                !can_write || !(it.is_established() && it.has_quorum(0) || is_syncing)
+            Role::Leader(leadership) => {
+                let is_syncing = is_sending_snapshot && leadership.awaits_full_sync(now_ms);
+                !can_write
+                    || !(leadership.is_established() && leadership.has_quorum(0) || is_syncing)
             }
         }
     }
@@ -135,7 +138,9 @@ impl Machine {
     /// were opened.
     pub fn looks_failed_until_ms(&self) -> Option<u64> {
         match &self.role {
-            Role::Replica(it) => it.replaced_ms.filter(|ms| self.facts.now_ms < ms + REPLACED_MS),
+            Role::Replica(following) => {
+                following.replaced_ms.filter(|ms| self.facts.now_ms < ms + REPLACED_MS)
+            }
             _ => self.should_be_replaced().then_some(u64::MAX),
         }
     }
@@ -172,7 +177,7 @@ impl Machine {
         } else if now_ms >= watch.next_probe_ms {
             self.rounds += 1;
             let probe = watch.probe.insert(Round::new(self.rounds, None, now_ms));
-            for member in membership.members().filter(|it| it.id != own.id) {
+            for member in membership.members().filter(|member| member.id != own.id) {
                 if probe.ask(&member.address) {
                     let to = member.address.clone();
                     let request = request.clone();

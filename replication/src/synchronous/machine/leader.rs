@@ -36,7 +36,8 @@ impl Machine {
     /// snapshot. `link` identifies its connection, and is higher for later ones. Returns whether a
     /// tick is due.
     pub fn handle_ack(&mut self, ticket: &Ticket, link: u64, offset: u64, now_ms: u64) -> bool {
-        self.leadership_for(ticket).is_some_and(|it| it.handle_ack(ticket.id, link, offset, now_ms))
+        self.leadership_for(ticket)
+            .is_some_and(|leadership| leadership.handle_ack(ticket.id, link, offset, now_ms))
     }
 
     /// Handles the end of a replica's connection. A tick is due.

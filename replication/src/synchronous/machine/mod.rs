@@ -162,8 +162,8 @@ impl Machine {
             self.actions.push_back(Action::Freeze);
         }
         // A node that has loaded its data repeats the order that it got meanwhile.
-        let may_leave =
-            may_leave || matches!(&self.role, Role::Replica(it) if it.may_leave_for(&primary));
+        let may_leave = may_leave
+            || matches!(&self.role, Role::Replica(following) if following.may_leave_for(&primary));
         let ordered_in = self.has_joined.then_some(self.state.term);
         self.role = Role::Replica(Following::new(primary, may_leave, ordered_in));
         self.is_forced = false;

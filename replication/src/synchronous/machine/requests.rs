@@ -13,7 +13,9 @@ impl Machine {
     /// Handles a request. One for the status and a heartbeat cause no actions.
     pub fn handle_request(&mut self, request: &Request, facts: &Facts) {
         match (&request.ask, self.refusal(request)) {
-            (Ask::Heartbeat(it), None) => self.handle_heartbeat(request.from, it, facts.now_ms),
+            (Ask::Heartbeat(heartbeat), None) => {
+                self.handle_heartbeat(request.from, heartbeat, facts.now_ms)
+            }
             (Ask::Promise(term), None) => self.promise(*term, facts.now_ms),
             (Ask::Join(join), None) => self.handle_join(request, join, facts),
             (Ask::Join(join), Some(Reply::Stranger)) => self.adopt_shard(request, join, facts),

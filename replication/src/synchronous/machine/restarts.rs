@@ -81,7 +81,11 @@ impl Machine {
     /// Starts or stops acknowledging only synced data, as the configuration says.
     pub(super) fn review_syncing(&mut self, facts: &Facts) {
         // Writes must not wait for a member that is still writing its first AOF.
-        let is_needed = self.state.membership.as_ref().is_some_and(|it| it.contains(self.state.id));
+        let is_needed = self
+            .state
+            .membership
+            .as_ref()
+            .is_some_and(|membership| membership.contains(self.state.id));
         if !facts.syncs_each_write {
             self.state.synced_from = None;
         } else if self.state.synced_from.is_none()

@@ -12,7 +12,9 @@ impl Machine {
             Role::Asynchronous if self.facts.k > 0 => Status::Waiting,
             Role::Replica(_) if self.has_shard() => Status::Replica,
             Role::Asynchronous | Role::Replica(_) => Status::Off,
-            Role::Candidate(it) if it.is_under_way() || it.obstacle.is_none() => Status::Candidate,
+            Role::Candidate(election) if election.is_under_way() || election.obstacle.is_none() => {
+                Status::Candidate
+            }
             Role::Candidate(_) => Status::Waiting,
             Role::Leader(leadership) if !leadership.has_begun() || self.awaits_slots => {
                 Status::Candidate
@@ -29,10 +31,10 @@ impl Machine {
     pub fn service(&self) -> Service {
         match (self.status(), &self.role) {
             (Status::Off | Status::Replica | Status::Ok | Status::Forced, _) => Service::Everything,
-            (Status::NoQuorum, Role::Leader(it))
-                if it.is_established()
+            (Status::NoQuorum, Role::Leader(leadership))
+                if leadership.is_established()
                     && !self.is_blank
-                    && (it.has_quorum(0) || self.facts.allows_stale_reads) =>
+                    && (leadership.has_quorum(0) || self.facts.allows_stale_reads) =>
             {
                 Service::Reads
             }
@@ -98,7 +100,10 @@ impl Machine {
         };
         let members = self.state.membership.iter().flat_map(Membership::members);
         members
-            .map(|it| MemberReport { member: it.clone(), is_connected: is_connected(it.id) })
+            .map(|member| MemberReport {
+                member: member.clone(),
+                is_connected: is_connected(member.id),
+            })
             .collect()
     }
 }
