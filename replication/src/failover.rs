@@ -147,8 +147,9 @@ impl FailoverStage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FailoverAction {
     /// Stop all workers from adding to the replication stream, whether by writes, expiry or
-    /// eviction. The end of another pause must not lift this one. Call [`Failover::handle_writes_paused`]
-    /// once the running writes have ended. The timeout applies meanwhile.
+    /// eviction. The end of another pause must not lift this one. Call
+    /// [`Failover::handle_writes_paused`] once the running writes have ended. The timeout applies
+    /// meanwhile.
     PauseWrites,
     ResumeWrites,
     /// Become a replica of this address, keeping the data and replication history, and send
@@ -190,7 +191,7 @@ impl Failover {
     /// Returns when the FAILOVER times out, and so [`Failover::tick`] must be called. `None` if no
     /// timeout is pending.
     pub fn next_timeout_ms(&self) -> Option<u64> {
-        self.deadline_ms.filter(|_| self.stage == FailoverStage::WaitingForSync)
+        if self.stage == FailoverStage::WaitingForSync { self.deadline_ms } else { None }
     }
 
     /// Returns the next action that the FAILOVER state machine asks the node to perform, if any.

@@ -17,6 +17,13 @@ const SHORT_QUEUE_BYTES_MAX: u64 = 512 << 10;
 /// A replica counts as stalled unless it takes this many bytes within [`Limits::stall_ms`].
 const PROGRESS_BYTES: u64 = 128 << 10;
 
+/// The time for that progress during an interleaved sync, and in the live stream.
+const SYNC_STALL_MS: u64 = 250;
+const STREAM_STALL_MS: u64 = 2000;
+
+/// The lower bound of the limits that are a fraction of the dataset.
+const SYNC_BYTES_MIN: u64 = 8 << 20;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     bytes_max: u64,
@@ -34,16 +41,16 @@ impl Limits {
     /// dataset's size, that grows half as fast as the snapshot, so it stays below that size.
     pub fn for_sync(offset: u64, dataset_bytes: u64, output_limit_bytes: Option<u64>) -> Limits {
         let below_limit = output_limit_bytes.map_or(u64::MAX, |bytes| bytes / 4);
-        let bytes_max = (dataset_bytes / 50).max(8 << 20).min(below_limit);
-        let log_leads_to = offset + (dataset_bytes / 4).max(8 << 20);
-        Limits { bytes_max, stall_ms: 250, counts_old_values: true, log_leads_to }
+        let bytes_max = (dataset_bytes / 50).max(SYNC_BYTES_MIN).min(below_limit);
+        let log_leads_to = offset + (dataset_bytes / 4).max(SYNC_BYTES_MIN);
+        Limits { bytes_max, stall_ms: SYNC_STALL_MS, counts_old_values: true, log_leads_to }
     }
 
     /// The limits with `repl-throttling-enabled`: a quarter of the output limit, as in Valkey.
     pub fn for_stream(output_limit_bytes: u64) -> Limits {
         Limits {
             bytes_max: output_limit_bytes / 4,
-            stall_ms: 2000,
+            stall_ms: STREAM_STALL_MS,
             counts_old_values: false,
             log_leads_to: u64::MAX,
         }

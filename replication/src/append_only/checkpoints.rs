@@ -3,8 +3,8 @@
 //! Each write ends with `#OFFSET:n`. If the [`LogSummary`] has changed, and in a new file, lines of
 //! the form `#QUORUM:index:text` precede it, because Redis limits an annotation's length.
 //!
-//! After a crash, commands may follow the last checkpoint. The member has not acknowledged them, so the
-//! checkpoint is a lower bound of its data that covers every acknowledgement.
+//! After a crash, commands may follow the last checkpoint. The member has not acknowledged them, so
+//! the checkpoint is a lower bound of its data that covers every acknowledgement.
 
 use std::fmt::Write;
 
@@ -49,7 +49,9 @@ impl CheckpointReader {
         if let Some((index, part)) =
             line.strip_prefix("#QUORUM:").and_then(|rest| rest.split_once(':'))
         {
-            self.text.take_if(|_| index == "0");
+            if index == "0" {
+                self.text = None;
+            }
             self.text.get_or_insert_default().push_str(part);
         } else if let Some(offset) = line.strip_prefix("#OFFSET:") {
             let summary = match self.text.take() {

@@ -46,9 +46,8 @@ impl RdbToCommands {
                 }
                 RdbItem::Aux { name, value } if *name == *INDEXES_AUX_FIELD.as_bytes() => {
                     let catalog = ReplyParser::new(ReplyLimits::default()).next(&mut &value[..]);
-                    for command in
-                        catalog.iter().flatten().flat_map(|reply| reply.members().iter().skip(2))
-                    {
+                    let replies = catalog.iter().flatten();
+                    for command in replies.flat_map(|reply| reply.members().iter().skip(2)) {
                         write_command(
                             commands,
                             command.members().iter().map(|word| word.bytes().unwrap_or_default()),

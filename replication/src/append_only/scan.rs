@@ -106,6 +106,9 @@ const ANNOTATION_BYTES_MAX: usize = 1024;
 /// server's limit.
 const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 
+/// Enough bytes of a command's name to tell `multi\r\n` from any longer name.
+const LONE_NAME_BYTES: usize = 8;
+
 #[derive(Debug, Default)]
 enum ScannerState {
     /// The AOF scanner is between two commands.
@@ -133,7 +136,7 @@ pub struct Scanner {
     arguments_left: u64,
     /// The first bytes of the current AOF command's name, if the command has no arguments: enough
     /// to recognize MULTI and EXEC.
-    only: Option<Vec<u8>>,
+    lone_name: Option<Vec<u8>>,
     in_transaction: bool,
     /// The AOF offset after the last complete command, even inside an unfinished transaction. 0 if
     /// there was none.
@@ -204,7 +207,7 @@ impl Scanner {
     /// bytes are commands or an annotation. Call it again with the remaining bytes. Valid commands
     /// that precede an error are returned before the error.
     pub fn next(&mut self, bytes: &[u8]) -> Result<ScannedBytes, AofSyntaxError> {
-        self.look(bytes).or_else(|fault| match self.whole.saturating_sub(self.offset) {
+        self.scan(bytes).or_else(|fault| match self.whole.saturating_sub(self.offset) {
             0 => Err(fault),
             // Return the valid commands first. The next call finds the error again.
             whole => {
@@ -214,7 +217,7 @@ impl Scanner {
         })
     }
 
-    fn look(&mut self, bytes: &[u8]) -> Result<ScannedBytes, AofSyntaxError> {
+    fn scan(&mut self, bytes: &[u8]) -> Result<ScannedBytes, AofSyntaxError> {
         let mut at = 0;
         while at < bytes.len() {
             let rest = &bytes[at..];
@@ -269,10 +272,10 @@ impl Scanner {
                     }
                     *left -= taken;
                     let is_over = *left == 0;
-                    if let Some(only) = &mut self.only
-                        && only.len() < 8
+                    if let Some(name) = &mut self.lone_name
+                        && name.len() < LONE_NAME_BYTES
                     {
-                        only.extend_from_slice(&rest[..(taken as usize).min(8)]);
+                        name.extend_from_slice(&rest[..(taken as usize).min(LONE_NAME_BYTES)]);
                     }
                     at += taken as usize;
                     if is_over && !self.argument_ended(at) {
@@ -316,7 +319,7 @@ impl Scanner {
             let arguments =
                 parse_integer(digits).filter(|count| (1..=ARGUMENTS_MAX).contains(count))?;
             self.arguments_left = arguments as u64;
-            self.only = (arguments == 1).then(Vec::new);
+            self.lone_name = (arguments == 1).then(Vec::new);
             self.state = ScannerState::Header(b'$');
         } else {
             let length = parse_integer(digits).filter(|length| *length >= 0)?;
@@ -335,7 +338,7 @@ impl Scanner {
             return true;
         }
         self.state = ScannerState::Between;
-        if let Some(name) = self.only.take() {
+        if let Some(name) = self.lone_name.take() {
             if name.eq_ignore_ascii_case(b"multi\r\n") {
                 if self.in_transaction {
                     return false;

@@ -288,7 +288,9 @@ impl AofWriter {
             }
             Ok(()) => {
                 self.failures.retain(|(failed, _)| *failed != operation);
-                self.actions.extend(self.failures.is_empty().then_some(WriterAction::Recovered));
+                if self.failures.is_empty() {
+                    self.actions.push_back(WriterAction::Recovered);
+                }
             }
         }
         self.actions.push_back(WriterAction::WakeWriter);

@@ -35,7 +35,10 @@ impl PrimaryFacts {
     /// Returns the doubts about a primary whose snapshot names the release `writer`. That release
     /// counts only if the primary has refused HELLO.
     pub fn doubts_given(&self, writer: Option<Release>) -> Doubts {
-        let Some(writer) = writer.filter(|_| self.dialect.is_none()) else { return self.doubts };
+        if self.dialect.is_some() {
+            return self.doubts;
+        }
+        let Some(writer) = writer else { return self.doubts };
         let mut doubts = self.doubts & Doubts::of_redis_json(writer);
         doubts.set(Doubts::LATER_SERVER, writer > Release::REDIS);
         doubts

@@ -42,6 +42,11 @@ use crate::synchronous::{Ticket, Words};
 /// The maximum length in bytes of a primary's reply line in the replication handshake.
 const LINE_BYTES_MAX: usize = 1024;
 
+/// A primary disconnects an unauthenticated client that sends more than ten arguments. The replica
+/// would then never see the NOAUTH that explains the failure. So one REPLCONF has at most this
+/// many words after its name.
+const CAPA_WORDS_MAX: usize = 8;
+
 const VERSION: &str = "REPLCONF version";
 
 /// The reply to HELLO lists each module with its path and arguments.
@@ -388,9 +393,7 @@ impl Handshake {
         }
         let offers = ReplicaCapabilities { eof: true, psync2: true, ..self.config.offers };
         let words: Vec<_> = offers.names().flat_map(|name| ["capa", name]).collect();
-        // A primary disconnects an unauthenticated client that sends more than ten arguments. The
-        // replica would then never see the NOAUTH that explains the failure.
-        words.chunks(8).for_each(|words| self.replconf("REPLCONF capa", words));
+        words.chunks(CAPA_WORDS_MAX).for_each(|words| self.replconf("REPLCONF capa", words));
         self.replconf(VERSION, &["version", config.version]);
         if let Some(id) = &config.cluster_node_id {
             self.replconf("REPLCONF set-cluster-node-id", &["set-cluster-node-id", id]);

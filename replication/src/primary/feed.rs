@@ -12,8 +12,9 @@ use crate::log::Reader;
 /// milliseconds.
 pub const SEND_BYTES_MAX: usize = 1 << 16;
 
-/// After a slow event loop iteration, a send may have [`SEND_BYTES_MAX`] for each of up to this many
-/// milliseconds. An iteration has only one send, so slow writes would otherwise outrun any replica.
+/// After a slow event loop iteration, a send may have [`SEND_BYTES_MAX`] for each of up to this
+/// many milliseconds. An iteration has only one send, so slow writes would otherwise outrun any
+/// replica.
 const SLOW_ITERATION_MS_MAX: u64 = 64;
 
 /// The bytes of snapshot data that end a send. Fewer than for the log, because clients have
@@ -184,7 +185,7 @@ impl Feed {
     pub fn handle_snapshot(&mut self, pieces: Vec<Bytes>, is_last: bool) -> bool {
         let Phase::Snapshot { has_ended, .. } = &mut self.phase else { return false };
         *has_ended = is_last;
-        let end_mark = self.end_mark.take_if(|_| is_last);
+        let end_mark = if is_last { self.end_mark.take() } else { None };
         self.queue(pieces.into_iter().chain(end_mark));
         true
     }
@@ -222,10 +223,11 @@ impl Feed {
             Phase::Snapshot { then: AfterSnapshot::AwaitAck, .. } => self.has_sent_snapshot(),
             _ => false,
         };
-        has_loaded.then(|| {
-            self.phase = Phase::Online;
-            FeedAction::Online
-        })
+        if !has_loaded {
+            return None;
+        }
+        self.phase = Phase::Online;
+        Some(FeedAction::Online)
     }
 
     /// Takes the buffers of the next send, which may be none. No send may be in flight.

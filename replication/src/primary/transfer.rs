@@ -7,6 +7,13 @@ use crate::interleaved::{Outgoing, PositionError, Priority, Progress, Sender};
 use crate::log::Reader;
 use crate::snapshot::{PATIENCE_MS, SnapshotOutput};
 
+/// The bounds of the window: the unconfirmed bytes to keep, which are 1 % of the dataset. The
+/// minimum exceeds the bytes in flight on a fast link, and the maximum allows 5 Gbit/s at 100 ms.
+/// The window costs nearly twice its size while a replica is late with confirmations, because the
+/// log then waits behind it.
+const WINDOW_BYTES_MIN: u64 = 4 << 20;
+const WINDOW_BYTES_MAX: u64 = 64 << 20;
+
 /// The values of `client-output-buffer-limit replica`. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OutputLimit {
@@ -42,10 +49,7 @@ pub struct Transfer<C> {
 impl<C: Copy + PartialEq> Transfer<C> {
     /// Starts a transfer of `dataset_bytes` on `connection`. `log` is at the snapshot point.
     pub fn new(connection: C, log: Reader, dataset_bytes: u64, now_ms: u64) -> Transfer<C> {
-        // The unconfirmed bytes to keep. The minimum exceeds the bytes in flight on a fast link,
-        // and the maximum allows 5 Gbit/s at 100 ms. It costs nearly twice its size while a replica
-        // is late with confirmations, because the log then waits behind it.
-        let window_bytes = (dataset_bytes / 100).clamp(4 << 20, 64 << 20);
+        let window_bytes = (dataset_bytes / 100).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         Transfer {
             sender: Some(Sender::new(log, window_bytes)),
             connection: Some(connection),
@@ -60,7 +64,9 @@ impl<C: Copy + PartialEq> Transfer<C> {
     pub fn handle_snapshot(&mut self, output: SnapshotOutput) -> Option<C> {
         let sender = self.sender.as_mut()?;
         sender.handle_snapshot(output.pieces, output.progress);
-        output.consistent_at.into_iter().for_each(|offset| sender.handle_snapshot_end(offset));
+        if let Some(offset) = output.consistent_at {
+            sender.handle_snapshot_end(offset);
+        }
         self.is_snapshot_queued = output.consistent_at.is_some();
         self.connection
     }
@@ -73,7 +79,10 @@ impl<C: Copy + PartialEq> Transfer<C> {
         bytes_max: usize,
         now_ms: u64,
     ) -> Option<Outgoing> {
-        let sender = self.sender.as_mut().filter(|_| self.connection == Some(connection))?;
+        if self.connection != Some(connection) {
+            return None;
+        }
+        let sender = self.sender.as_mut()?;
         if sender.unconfirmed_bytes() == 0 {
             self.active_ms = now_ms;
         }
@@ -87,8 +96,10 @@ impl<C: Copy + PartialEq> Transfer<C> {
         position: u64,
         now_ms: u64,
     ) -> Result<u64, PositionError> {
-        let is_current = self.connection == Some(connection);
-        let Some(sender) = self.sender.as_mut().filter(|_| is_current) else { return Ok(0) };
+        if self.connection != Some(connection) {
+            return Ok(0);
+        }
+        let Some(sender) = &mut self.sender else { return Ok(0) };
         let before = sender.confirmed();
         sender.handle_confirmation(position)?;
         if position > before {
@@ -149,7 +160,8 @@ impl<C: Copy + PartialEq> Transfer<C> {
         is_snapshot_awaited: bool,
         now_ms: u64,
     ) -> Option<CancelReason> {
-        let waited_ms = self.connection.map_or(now_ms.saturating_sub(self.active_ms), |_| 0);
+        let waited_ms =
+            if self.connection.is_some() { 0 } else { now_ms.saturating_sub(self.active_ms) };
         if waited_ms > timeout_ms {
             return Some(CancelReason::Timeout);
         }

@@ -29,7 +29,7 @@ const CHECKSUM_VERSION: u16 = 5;
 /// The state of the RDB parser.
 #[derive(Debug, Default)]
 pub(super) struct RdbParser {
-    place: ParserState,
+    state: ParserState,
     family: RdbFlavor,
     has_checksum: bool,
     templates: Templates,
@@ -162,7 +162,7 @@ impl RdbParser {
     /// dominates the cost (64 ns instead of 34 for a 47-byte entry).
     #[inline(always)]
     pub(super) fn plain_entry<'a>(&self, unread: &'a [u8]) -> Option<PlainEntry<'a>> {
-        if unread.first() != Some(&value::STRING) || !matches!(self.place, ParserState::Items) {
+        if unread.first() != Some(&value::STRING) || !matches!(self.state, ParserState::Items) {
             return None;
         }
         let (key, rest) = plain_string(&unread[1..])?;
@@ -178,7 +178,7 @@ impl RdbParser {
 
     #[inline]
     pub(super) fn step<'a>(&mut self, input: &mut Input<'a>, builder: &DecodeContext) -> Step<'a> {
-        match self.place {
+        match self.state {
             ParserState::Items => self.item(input, builder),
             ParserState::Value => self.resume_value(input, builder),
             ParserState::Header => self.header(input),
@@ -192,25 +192,26 @@ impl RdbParser {
                     }
                     _ => module::skip_part(input)? == module::ModulePart::End,
                 };
-                if is_end {
-                    self.place = before_module_data(more);
+                if !is_end {
+                    return Ok(ParsedStep::Passed);
                 }
-                let item = self.definitions.take_if(|_| is_end).map(RdbItem::Definitions);
+                self.state = before_module_data(more);
+                let item = self.definitions.take().map(RdbItem::Definitions);
                 Ok(item.map_or(ParsedStep::Passed, ParsedStep::Item))
             }
             ParserState::KeyModuleData { more } => {
                 module::skip_key_data_header(input)?;
-                self.place = ParserState::ModuleData { more };
+                self.state = ParserState::ModuleData { more };
                 Ok(ParsedStep::Passed)
             }
             ParserState::SlotRanges(left) => {
-                pass_lengths::<2>(input)?;
-                self.place = before_ranges(left - 1);
+                skip_lengths::<2>(input)?;
+                self.state = before_ranges(left - 1);
                 Ok(ParsedStep::Passed)
             }
             ParserState::TemplateNames { template, left } => {
                 self.templates.add_name(template, &string::parse_bytes(input)?);
-                self.place = match left {
+                self.state = match left {
                     ..=1 => ParserState::Items,
                     _ => ParserState::TemplateNames { template, left: left - 1 },
                 };
@@ -236,14 +237,15 @@ impl RdbParser {
             _ => return Err(ParseStop::Wrong { at: 0, reason: RdbErrorKind::Magic(header) }),
         };
         let text = String::from_utf8_lossy(digits).into_owned();
-        let version = text.parse().ok().filter(|version| known.contains(version));
-        let Some(version) = version.filter(|_| digits.iter().all(u8::is_ascii_digit)) else {
+        let is_number = digits.iter().all(u8::is_ascii_digit);
+        let version = text.parse().ok().filter(|version| is_number && known.contains(version));
+        let Some(version) = version else {
             let at = header.len() - digits.len();
             return Err(ParseStop::Wrong { at, reason: RdbErrorKind::Version(text) });
         };
         self.has_checksum = version >= CHECKSUM_VERSION;
         self.family = family;
-        self.place = ParserState::Items;
+        self.state = ParserState::Items;
         Ok(ParsedStep::Item(RdbItem::Header { family, version }))
     }
 
@@ -303,7 +305,7 @@ impl RdbParser {
         if let Err(DecodeError::CutShort { needs }) = value {
             return Err(self.suspend_value(entry, input, needs));
         }
-        self.place = ParserState::Items;
+        self.state = ParserState::Items;
         self.end_entry(entry.key.into(), value)
     }
 
@@ -317,7 +319,7 @@ impl RdbParser {
             entry.decoder.discard_elements();
             entry.kept_from = input.checkpoint();
         }
-        self.place = ParserState::Value;
+        self.state = ParserState::Value;
         self.arriving = Some(entry);
         ParseStop::CutShort { needs }
     }
@@ -389,25 +391,25 @@ impl RdbParser {
                 self.definitions = module::INDEX_MODULES
                     .contains(&&*module)
                     .then(|| Box::new(ModuleData { module, version, fields: Vec::new() }));
-                self.place = ParserState::ModuleData { more: 0 };
+                self.state = ParserState::ModuleData { more: 0 };
             }
-            opcode::SLOT_INFO => pass_lengths::<3>(input)?,
+            opcode::SLOT_INFO => skip_lengths::<3>(input)?,
             // Marks the next key as exempt from eviction, which Ringfort does not support.
             opcode::KEY_NO_EVICT if self.family == RdbFlavor::Redis => {}
             opcode::HASH_TEMPLATE if self.family == RdbFlavor::Redis => {
                 let (template, left) = self.templates.begin(input)?;
-                self.place = ParserState::TemplateNames { template, left };
+                self.state = ParserState::TemplateNames { template, left };
             }
             opcode::COMMAND if self.family == RdbFlavor::Valkey => {
                 let name = "command recorded during the save";
                 return Err(DecodeError::NotSupported { at, type_byte: first, name }.into());
             }
             opcode::KEY_MODULE_DATA if self.family == RdbFlavor::Redis => {
-                self.place = before_module_data(length::parse_plain(input)?);
+                self.state = before_module_data(length::parse_plain(input)?);
             }
             opcode::SLOT_IMPORT if self.family == RdbFlavor::Valkey => {
                 string::skip(input)?;
-                self.place = before_ranges(length::parse_plain(input)?);
+                self.state = before_ranges(length::parse_plain(input)?);
             }
             // These types cannot be decoded incrementally, so they are accepted only in DUMP
             // payloads.
@@ -451,7 +453,7 @@ fn before_module_data(count: u64) -> ParserState {
     if count == 0 { ParserState::Items } else { ParserState::KeyModuleData { more: count - 1 } }
 }
 
-fn pass_lengths<const COUNT: usize>(input: &mut Input) -> Result<(), DecodeError> {
+fn skip_lengths<const COUNT: usize>(input: &mut Input) -> Result<(), DecodeError> {
     for _ in 0..COUNT {
         length::parse_plain(input)?;
     }

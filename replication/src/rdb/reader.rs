@@ -36,7 +36,7 @@ pub struct Reader {
     /// The RDB parser cannot make progress with fewer unread bytes than this.
     needs: usize,
     sum: Sum,
-    frame: RdbParser,
+    parser: RdbParser,
     outcome: Option<Result<(), RdbError>>,
 }
 
@@ -66,7 +66,7 @@ impl Reader {
             dropped: 0,
             needs: 0,
             sum: Sum::default(),
-            frame: RdbParser::default(),
+            parser: RdbParser::default(),
             outcome: None,
         }
     }
@@ -75,13 +75,13 @@ impl Reader {
     /// values, and returns them incomplete. In a collection of more than 1 MB, it may miss a
     /// duplicate element.
     pub fn validating(builder: DecodeContext) -> Self {
-        Reader { frame: RdbParser::validating(), ..Reader::new(builder) }
+        Reader { parser: RdbParser::validating(), ..Reader::new(builder) }
     }
 
     /// Creates a reader for an RDB that [`Reader::validating`] has accepted. It merges the
     /// duplicate elements that validation has missed, instead of failing.
     pub fn after_validation(builder: DecodeContext) -> Self {
-        Reader { frame: RdbParser::after_validation(), ..Reader::new(builder) }
+        Reader { parser: RdbParser::after_validation(), ..Reader::new(builder) }
     }
 
     /// Appends RDB input for parsing. Copies `bytes`, and occasionally also moves the unread part
@@ -114,17 +114,17 @@ impl Reader {
                 self.sum.count(&self.buffer, self.at);
             }
             let start = self.at;
-            if let Some(plain) = self.frame.plain_entry(&self.buffer[start..]) {
+            if let Some(plain) = self.parser.plain_entry(&self.buffer[start..]) {
                 self.at += plain.bytes;
                 self.needs = 1;
-                let (expire_at, access) = self.frame.take_attributes();
+                let (expire_at, access) = self.parser.take_attributes();
                 let key = Cow::Borrowed(plain.key);
                 let value = Cow::Borrowed(plain.value);
                 let value = StoredValue::String(value);
                 return Ok(Some(RdbItem::Entry(Entry { key, value, expire_at, access })));
             }
             let mut input = Input::at_offset(&self.buffer[start..], self.dropped + start);
-            let step = match self.frame.step(&mut input, &self.builder) {
+            let step = match self.parser.step(&mut input, &self.builder) {
                 Ok(step) => step,
                 Err(ParseStop::CutShort { needs }) => {
                     self.at = input.checkpoint() - self.dropped;
@@ -167,7 +167,7 @@ impl Reader {
     /// Returns a lower bound for the RDB's size, from the lengths read so far. A caller that knows
     /// the input is shorter can stop early.
     pub fn claimed_bytes(&self) -> u64 {
-        self.offset().saturating_add(self.needs.max(self.frame.announced_bytes()) as u64)
+        self.offset().saturating_add(self.needs.max(self.parser.announced_bytes()) as u64)
     }
 
     /// Returns the bytes that were pushed but not consumed. After the end, these are the bytes that

@@ -4,6 +4,10 @@
 //! The bytes of started commands wait here until they may enter the replica's log, whose end is the
 //! offset that the replica acknowledges. All positions count from the start of the link.
 
+/// One long command must not keep its memory for as long as the link lasts, so the buffer shrinks
+/// to this capacity.
+const CAPACITY_BYTES_MAX: usize = 4 << 20;
+
 #[derive(Debug, Default)]
 pub struct StreamCursor {
     /// The bytes from `logged` to `started`.
@@ -61,8 +65,7 @@ impl StreamCursor {
         if bytes > 0 {
             log(&self.unlogged[..bytes]);
             self.unlogged.drain(..bytes);
-            // One long command must not keep its memory for as long as the link lasts.
-            self.unlogged.shrink_to(4 << 20);
+            self.unlogged.shrink_to(CAPACITY_BYTES_MAX);
             self.logged = applied;
         }
         bytes > 0

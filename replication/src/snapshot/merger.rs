@@ -107,7 +107,8 @@ pub struct Merger {
 }
 
 impl Merger {
-    /// Creates the merger of a snapshot whose point is at `offset`, with databases of these `sizes`.
+    /// Creates the merger of a snapshot whose point is at `offset`, with databases of these
+    /// `sizes`.
     pub fn new(
         sinks: impl Iterator<Item = SinkKind>,
         workers: usize,
@@ -186,7 +187,10 @@ impl Merger {
                 is_awaited = true;
             }
         }
-        for sink in (0..self.sinks.len()).filter(|_| is_awaited) {
+        if !is_awaited {
+            return;
+        }
+        for sink in 0..self.sinks.len() {
             let Sink { kind, active_ms, .. } = self.sinks[sink];
             if kind == SinkKind::Replica && now_ms - active_ms > PATIENCE_MS {
                 self.drop_sink(sink, true);

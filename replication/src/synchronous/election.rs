@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::lease::lease_in;
+use super::lease::{Lease, lease_in};
 use super::membership::{Address, Membership};
 use super::message::{Activity, Report};
 use super::term::{MemberId, Term};
@@ -91,7 +91,7 @@ impl Election {
             Activity::Idle => false,
         };
         let found = round.reports.values().find(|(_, report)| is_evidence(report));
-        found.filter(|_| !self.is_fresh(now_ms)).map(|(address, _)| address)
+        if self.is_fresh(now_ms) { None } else { found.map(|(address, _)| address) }
     }
 
     pub fn next_timeout_ms(&self) -> u64 {
@@ -112,8 +112,8 @@ pub(super) struct Round {
     asked: BTreeSet<Address>,
     outstanding: usize,
     reports: BTreeMap<MemberId, (Address, Report)>,
-    /// The holder and the end of each reported read lease.
-    leases: Vec<(Option<MemberId>, u64)>,
+    /// The read lease in each report.
+    leases: Vec<Lease>,
     deadline_ms: u64,
 }
 
@@ -179,7 +179,7 @@ impl Round {
             )
         };
         let leases = self.leases.iter().copied().chain([lease_in(own, now_ms)]);
-        leases.filter(|(holder, _)| !is_void(*holder)).map(|(_, end_ms)| end_ms).max().unwrap_or(0)
+        leases.filter(|lease| !is_void(lease.holder)).map(|lease| lease.end_ms).max().unwrap_or(0)
     }
 
     /// Applies rule 9 to the replies so far and the candidate's `own` report. With `hurries`, a
@@ -194,7 +194,9 @@ impl Round {
         let membership = best.map_or(&own.membership, |(best, _)| &best.membership).as_ref();
         let has_quorum =
             membership.is_some_and(|membership| membership.missing_promises(has_promised) == 0);
-        if let Some(membership) = membership.filter(|_| has_quorum) {
+        if let Some(membership) = membership
+            && has_quorum
+        {
             let leases_end_ms = self.leases_end_ms(own, membership, now_ms);
             if self.term.is_some() && now_ms < leases_end_ms {
                 self.deadline_ms = leases_end_ms;
@@ -202,12 +204,12 @@ impl Round {
             }
             self.deadline_ms = self.deadline_ms.min(now_ms + if hurries { 0 } else { GRACE_MS });
         }
-        match best.filter(|_| has_quorum) {
+        match best {
             _ if self.outstanding > 0 && now_ms < self.deadline_ms => Outcome::Undecided,
-            Some((best, source)) => {
+            Some((best, source)) if has_quorum => {
                 Outcome::Quorum { best: Box::new((*best).clone()), source: source.cloned() }
             }
-            None => Outcome::Failed(self.describe_failure(own, membership, has_promised)),
+            _ => Outcome::Failed(self.describe_failure(own, membership, has_promised)),
         }
     }
 

@@ -78,7 +78,7 @@ pub(super) struct Received {
     lease_until_ms: u64,
     /// The end of the last lease of another node than `holder`. A former primary's heartbeat may
     /// arrive late.
-    shared_until_ms: u64,
+    other_lease_until_ms: u64,
     has_primary_until_ms: u64,
 }
 
@@ -86,7 +86,7 @@ impl Received {
     /// `holder` is `None` at startup, because an earlier process may have granted a lease.
     pub fn grant(&mut self, holder: Option<MemberId>, is_available: bool, now_ms: u64) {
         if holder != self.holder {
-            self.shared_until_ms = self.lease_until_ms;
+            self.other_lease_until_ms = self.lease_until_ms;
         }
         self.holder = holder;
         self.lease_until_ms = now_ms + GRANTED_MS;
@@ -99,18 +99,29 @@ impl Received {
         Contact {
             has_primary: now_ms < self.has_primary_until_ms,
             lease_ms: self.lease_until_ms.saturating_sub(now_ms),
-            holder: self.holder.filter(|_| now_ms >= self.shared_until_ms),
+            holder: if now_ms >= self.other_lease_until_ms { self.holder } else { None },
             is_syncing: false,
         }
     }
 }
 
-/// Returns the holder and the end of the lease in a `report` that has arrived at `now_ms`. A
-/// release without leases answers heartbeats too, so it may have granted one just now.
-pub(super) fn lease_in(report: &Report, now_ms: u64) -> (Option<MemberId>, u64) {
-    let (holder, left_ms) =
-        report.contact.map_or((None, u64::MAX), |contact| (contact.holder, contact.lease_ms));
-    (holder, now_ms + left_ms.min(GRANTED_MS))
+/// A read lease that a member has reported.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lease {
+    /// `None` if it is unknown.
+    pub holder: Option<MemberId>,
+    pub end_ms: u64,
+}
+
+/// Returns the lease in a `report` that has arrived at `now_ms`. A release without leases answers
+/// heartbeats too, so it may have granted one just now.
+pub(super) fn lease_in(report: &Report, now_ms: u64) -> Lease {
+    match report.contact {
+        Some(Contact { holder, lease_ms, .. }) => {
+            Lease { holder, end_ms: now_ms + lease_ms.min(GRANTED_MS) }
+        }
+        None => Lease { holder: None, end_ms: now_ms + GRANTED_MS },
+    }
 }
 
 #[test]

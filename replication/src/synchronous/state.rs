@@ -128,7 +128,10 @@ impl State {
             state.sealed_slots = slots;
         }
         state.dissolved = field(lines.next(), "dissolved")?;
-        (lines.next() == Some("end")).then_some(state).ok_or(StateError::Line("end"))
+        if lines.next() != Some("end") {
+            return Err(StateError::Line("end"));
+        }
+        Ok(state)
     }
 }
 

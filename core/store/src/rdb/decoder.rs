@@ -18,7 +18,7 @@ use super::long_string::LongString;
 use super::set::SetDecoder;
 use super::sorted_set::SortedSetDecoder;
 use super::stream::StreamDecoder;
-use super::value::{DecodeContext, StoredValue};
+use super::value::{DecodeContext, StoredValue, type_byte as byte};
 
 /// A decoder for one RDB value that can resume when more input arrives.
 pub struct ValueDecoder {
@@ -46,12 +46,29 @@ impl ValueDecoder {
     pub fn of_collection(type_byte: u8, input: &mut Input) -> Result<ValueDecoder, DecodeError> {
         let start = input.position();
         let partial = match type_byte {
-            1 | 10 | 14 | 18 => PartialValue::List(ListDecoder::default()),
-            2 | 11 | 20 => PartialValue::Set(SetDecoder::default()),
-            3 | 5 | 12 | 17 => PartialValue::SortedSet(SortedSetDecoder::default()),
-            4 | 9 | 13 | 16 | 22 | 24 | 25 | 29..=32 => PartialValue::Hash(HashDecoder::new(start)),
-            15 | 19 | 21 | 26 | 27 => PartialValue::Stream(Box::default()),
-            7 => PartialValue::Extension(ExtensionDecoder::begin(input)?),
+            byte::LIST | byte::LIST_ZIPLIST | byte::LIST_QUICKLIST | byte::LIST_QUICKLIST_2 => {
+                PartialValue::List(ListDecoder::default())
+            }
+            byte::SET | byte::SET_INTSET | byte::SET_LISTPACK => {
+                PartialValue::Set(SetDecoder::default())
+            }
+            byte::ZSET | byte::ZSET_2 | byte::ZSET_ZIPLIST | byte::ZSET_LISTPACK => {
+                PartialValue::SortedSet(SortedSetDecoder::default())
+            }
+            byte::HASH
+            | byte::HASH_ZIPMAP
+            | byte::HASH_ZIPLIST
+            | byte::HASH_LISTPACK
+            | byte::HASH_2
+            | byte::HASH_METADATA
+            | byte::HASH_LISTPACK_EX
+            | byte::HASH_TEMPLATE_LISTPACK..=byte::HASH_TEMPLATE_ARRAY_REF => {
+                PartialValue::Hash(HashDecoder::new(start))
+            }
+            byte::STREAM | byte::STREAM_2 | byte::STREAM_3 | byte::STREAM_4 | byte::STREAM_5 => {
+                PartialValue::Stream(Box::default())
+            }
+            byte::MODULE => PartialValue::Extension(ExtensionDecoder::begin(input)?),
             _ => return Err(Input::malformed(start, "unknown value type")),
         };
         input.set_checkpoint();

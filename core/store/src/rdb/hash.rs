@@ -110,8 +110,9 @@ impl LargeLayout {
 
     fn write_field(&self, out: &mut Vec<u8>, field: FieldRef) {
         if self.type_byte == type_byte::HASH_METADATA {
-            let behind = |at: i64| at.min(REDIS_TIME_MAX).abs_diff(self.earliest).saturating_add(1);
-            length::write(out, field.expire_at.map_or(0, behind));
+            let encode_time =
+                |at: i64| at.min(REDIS_TIME_MAX).abs_diff(self.earliest).saturating_add(1);
+            length::write(out, field.expire_at.map_or(0, encode_time));
         }
         string::write(out, field.name, self.compress);
         string::write(out, field.value, self.compress);
@@ -199,9 +200,9 @@ impl HashDecoder {
                     *once(earliest, input, |input| input.array().map(i64::from_le_bytes))?;
                 fields.reserve(builder, items.count(input)?);
                 items.run(input, |input| {
-                    let behind = length::parse_plain(input)?.checked_sub(1);
+                    let delta_ms = length::parse_plain(input)?.checked_sub(1);
                     let too_late = || fields.malformed("hash field expiry time is out of range");
-                    let expire_at = behind.map(|delta_ms| {
+                    let expire_at = delta_ms.map(|delta_ms| {
                         earliest.checked_add_unsigned(delta_ms).ok_or_else(too_late)
                     });
                     let expire_at = expire_at.transpose()?;

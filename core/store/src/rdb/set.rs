@@ -124,7 +124,7 @@ impl SetDecoder {
                 return Err(Input::malformed(start, "set is too large"));
             }
             let is_new = set.add(Element::of(&member));
-            if is_new || self.merges_duplicates { Ok(()) } else { Err(twice(start)) }
+            if is_new || self.merges_duplicates { Ok(()) } else { Err(duplicate_member(start)) }
         });
         if let Err(error) = result {
             self.set = Some(set.finish());
@@ -165,19 +165,23 @@ fn parse_listpack(input: &mut Input, builder: &DecodeContext) -> Result<Collecti
 /// duplicate members; `at` is the set's position in the RDB input, for that error.
 fn unpacked(view: SetView, builder: &DecodeContext, at: usize) -> Result<Collection, DecodeError> {
     let mut set = SetBuilder::new(&builder.hasher, builder.limits);
-    let mut different = true;
+    let mut are_distinct = true;
     view.each_while(|member| {
-        different = set.add(member);
-        different
+        are_distinct = set.add(member);
+        are_distinct
     });
-    if different { Ok(set.finish()) } else { Err(twice(at)) }
+    if are_distinct { Ok(set.finish()) } else { Err(duplicate_member(at)) }
 }
 
 fn refuse_duplicates(view: SetView, builder: &DecodeContext, at: usize) -> Result<(), DecodeError> {
-    if large_set(view, &builder.hasher).len() == view.len() { Ok(()) } else { Err(twice(at)) }
+    if large_set(view, &builder.hasher).len() == view.len() {
+        Ok(())
+    } else {
+        Err(duplicate_member(at))
+    }
 }
 
-fn twice(at: usize) -> DecodeError {
+fn duplicate_member(at: usize) -> DecodeError {
     Input::malformed(at, "duplicate set member")
 }
 

@@ -29,6 +29,11 @@ use crate::{Collection, DropSome, LargeValue, Packing, Value};
 /// in memory, so each costs a cache miss.
 const SLICE_PAIRS: usize = 512;
 
+// The bytes that replace a score's length and digits in the legacy text format.
+const SCORE_NAN: u8 = 0xfd;
+const SCORE_INFINITY: u8 = 0xfe;
+const SCORE_NEGATIVE_INFINITY: u8 = 0xff;
+
 /// Returns the RDB type that [`write()`] uses for this sorted set.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
@@ -145,7 +150,7 @@ impl SortedSetDecoder {
                 return Err(Input::malformed(start, "sorted set is too large"));
             }
             let is_new = set.set(hasher, member, score).is_none();
-            if is_new || *merges_duplicates { Ok(()) } else { Err(twice()) }
+            if is_new || *merges_duplicates { Ok(()) } else { Err(duplicate()) }
         };
         let count = pairs.count(input)?;
         if count == 0 {
@@ -173,7 +178,7 @@ impl SortedSetDecoder {
         }
         let members: Vec<(&[u8], f64)> =
             small_pairs.drain(..).map(|(range, score)| (&small_bytes[range], score)).collect();
-        if is_unique(&members) { Ok(collect(members, hasher, limits)) } else { Err(twice()) }
+        if is_unique(&members) { Ok(collect(members, hasher, limits)) } else { Err(duplicate()) }
     }
 }
 
@@ -240,9 +245,9 @@ fn is_unique<M: AsRef<[u8]>>(members: &[(M, f64)]) -> bool {
 fn parse_score_text(input: &mut Input) -> Result<f64, DecodeError> {
     let at = input.position();
     match input.byte()? {
-        0xff => Ok(f64::NEG_INFINITY),
-        0xfe => Ok(f64::INFINITY),
-        0xfd => Err(Input::malformed(at, NOT_A_NUMBER)),
+        SCORE_NEGATIVE_INFINITY => Ok(f64::NEG_INFINITY),
+        SCORE_INFINITY => Ok(f64::INFINITY),
+        SCORE_NAN => Err(Input::malformed(at, NOT_A_NUMBER)),
         len => {
             number::parse_double(input.take(len.into())?).ok_or(Input::malformed(at, NOT_A_NUMBER))
         }

@@ -25,6 +25,8 @@ pub use error::EnvelopeError;
 const MAGIC: &[u8] = b"VCS";
 const HEADER_BYTES: usize = 7;
 const VERSION: u8 = 1;
+const CODEC_LZ4: u8 = 1;
+const CODEC_ZSTD: u8 = 2;
 /// The kind of content that is an RDB. The other kind is a replication stream.
 const KIND_RDB: u8 = 1;
 
@@ -139,8 +141,8 @@ fn parse_header(header: [u8; HEADER_BYTES]) -> Result<Codec, EnvelopeError> {
         _ if version != VERSION => unsupported("version", version),
         _ if reserved != 0 => unsupported("reserved byte", reserved),
         _ if kind != KIND_RDB => unsupported("stream kind", kind),
-        1 => Ok(Codec::Lz4),
-        2 => Ok(Codec::Zstd),
+        CODEC_LZ4 => Ok(Codec::Lz4),
+        CODEC_ZSTD => Ok(Codec::Zstd),
         _ => unsupported("codec", codec),
     }
 }

@@ -1,4 +1,5 @@
-//! The machine's inputs as a candidate: it sends an [`Election`]'s requests and acts on its outcome.
+//! The machine's inputs as a candidate: it sends an [`Election`]'s requests and acts on its
+//! outcome.
 
 use super::{Machine, Role, Stage};
 use crate::synchronous::action::{Action, Facts};
@@ -40,8 +41,9 @@ impl Machine {
         if is_dissolved {
             return self.dissolve_as_primary();
         }
-        self.highest_term =
-            report.iter().map(|report| report.term).fold(self.highest_term, Term::max);
+        if let Some(report) = &report {
+            self.highest_term = self.highest_term.max(report.term);
+        }
         match &mut election.phase {
             Phase::Asking(round) => {
                 // The member may know of others that this node does not.
@@ -51,7 +53,9 @@ impl Machine {
                 self.ask(named);
             }
             Phase::Fetching(fetch) => {
-                report.iter().for_each(|report| fetch.handle_report(report, facts.now_ms))
+                if let Some(report) = &report {
+                    fetch.handle_report(report, facts.now_ms);
+                }
             }
             Phase::Resting { .. } => {}
         }

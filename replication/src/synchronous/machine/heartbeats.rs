@@ -15,8 +15,8 @@ const PROBE_PAUSE_MS: u64 = 500;
 /// the elected one.
 const STARTUP_PATIENCE_MS: u64 = 1000;
 
-/// How long a former primary that has followed its successor by itself looks failed to the sentinels
-/// that were connected before, unless one of them announces the successor.
+/// How long a former primary that has followed its successor by itself looks failed to the
+/// sentinels that were connected before, unless one of them announces the successor.
 const REPLACED_MS: u64 = 60_000;
 
 /// A replica's search for an available primary, while it gets no heartbeats from one.
@@ -108,13 +108,16 @@ impl Machine {
 
     /// Handles a sentinel's announcement of `primary`, which the other sentinels will adopt.
     pub fn handle_hello(&mut self, primary: &Address) {
-        if let Role::Replica(following) = &mut self.role {
-            following.replaced_ms.take_if(|_| following.primary == *primary);
+        if let Role::Replica(following) = &mut self.role
+            && following.primary == *primary
+        {
+            following.replaced_ms = None;
         }
     }
 
-    /// Returns whether this node was told to be the primary, cannot commit writes, and is not making
-    /// progress towards that. A full sync may take any time, and another primary would repeat it.
+    /// Returns whether this node was told to be the primary, cannot commit writes, and is not
+    /// making progress towards that. A full sync may take any time, and another primary would
+    /// repeat it.
     pub fn should_be_replaced(&self) -> bool {
         let Facts { now_ms, can_write, is_sending_snapshot, .. } = self.facts;
         if !self.state.membership.as_ref().is_some_and(Membership::needs_replicas) {

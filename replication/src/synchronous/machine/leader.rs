@@ -11,8 +11,8 @@ use crate::synchronous::state::State;
 use crate::synchronous::term::{MemberId, ShardId};
 
 impl Machine {
-    /// Returns the offset up to which this node's log is committed, or `None` unless it leads. It is
-    /// `u64::MAX` while the node is the only member.
+    /// Returns the offset up to which this node's log is committed, or `None` unless it leads. It
+    /// is `u64::MAX` while the node is the only member.
     pub fn commit_offset(&self) -> Option<u64> {
         let Role::Leader(leadership) = &self.role else { return None };
         Some(leadership.commit_offset())
@@ -32,9 +32,9 @@ impl Machine {
             && ticket.term == self.state.term
     }
 
-    /// Handles an acknowledgement from a replica that was admitted with `ticket`, and has loaded any
-    /// snapshot. `link` identifies its connection, and is higher for later ones. Returns whether a
-    /// tick is due.
+    /// Handles an acknowledgement from a replica that was admitted with `ticket`, and has loaded
+    /// any snapshot. `link` identifies its connection, and is higher for later ones. Returns
+    /// whether a tick is due.
     pub fn handle_ack(&mut self, ticket: &Ticket, link: u64, offset: u64, now_ms: u64) -> bool {
         self.leadership_for(ticket)
             .is_some_and(|leadership| leadership.handle_ack(ticket.id, link, offset, now_ms))
@@ -52,8 +52,8 @@ impl Machine {
         (ticket.term == self.state.term && !ticket.is_fetch).then_some(leadership)
     }
 
-    /// Handles a record that is about to be appended at `offset`, or later. This may lower the commit
-    /// offset from `u64::MAX`.
+    /// Handles a record that is about to be appended at `offset`, or later. This may lower the
+    /// commit offset from `u64::MAX`.
     pub fn handle_appending(&mut self, record: &Record, offset: u64) {
         let Role::Leader(leadership) = &mut self.role else { return };
         leadership.handle_appending(record, offset);
@@ -115,7 +115,9 @@ impl Machine {
         } else {
             self.actions.push_back(Action::Freeze);
             self.begin_term();
-            self.slots.take_if(|_| !self.is_complete);
+            if !self.is_complete {
+                self.slots = None;
+            }
             self.lead(self.solitary(), facts);
         }
         true

@@ -37,8 +37,8 @@ pub struct Machine {
     state: State,
     /// The last state that is known to be on disk.
     stored: State,
-    /// Why the last attempt to store the state failed, and when to try again.
-    store_failure: Option<(String, u64)>,
+    /// Set while the last attempt to store the state has failed.
+    store_failure: Option<StoreFailure>,
     role: Role,
     stage: Stage,
     /// Whether the node has everything that it acknowledged under its ID (rule 15).
@@ -66,6 +66,12 @@ pub struct Machine {
     rounds: u64,
     random: Random,
     actions: VecDeque<Action>,
+}
+
+#[derive(Debug)]
+struct StoreFailure {
+    reason: String,
+    retry_at_ms: u64,
 }
 
 #[derive(Debug)]
@@ -174,7 +180,8 @@ impl Machine {
     /// for it.
     pub fn tick(&mut self, facts: &Facts) {
         self.facts = *facts;
-        let may_store = self.store_failure.as_ref().is_none_or(|(_, at_ms)| facts.now_ms >= *at_ms);
+        let may_store =
+            self.store_failure.as_ref().is_none_or(|failure| facts.now_ms >= failure.retry_at_ms);
         if self.stage != Stage::Running {
             return;
         }
@@ -189,7 +196,9 @@ impl Machine {
         }
         if may_store && self.actions.is_empty() {
             self.store();
-            self.store_failure.take_if(|_| self.actions.is_empty());
+            if self.actions.is_empty() {
+                self.store_failure = None;
+            }
         }
         self.send_heartbeats(facts);
     }
@@ -197,7 +206,7 @@ impl Machine {
     /// Returns when an election needs a tick.
     pub fn next_timeout_ms(&self) -> Option<u64> {
         let Role::Candidate(election) = &self.role else { return None };
-        let retry_ms = self.store_failure.as_ref().map_or(0, |(_, at_ms)| *at_ms);
+        let retry_ms = self.store_failure.as_ref().map_or(0, |failure| failure.retry_at_ms);
         (self.stage == Stage::Running).then(|| election.next_timeout_ms().max(retry_ms))
     }
 
@@ -227,7 +236,7 @@ impl Machine {
                 self.state.term = self.stored.term;
             }
         }
-        self.store_failure = Some((reason, now_ms + STORE_RETRY_MS));
+        self.store_failure = Some(StoreFailure { reason, retry_at_ms: now_ms + STORE_RETRY_MS });
     }
 
     /// Queues a write of the state, if it has changed or a member's last write has failed.

@@ -59,7 +59,7 @@ impl Machine {
             primary: following.primary.clone(),
             asks_takeover,
             // A new primary would take a node that moves to its shard for one of its own replicas.
-            membership: self.state.membership.clone().filter(|_| !following.may_leave),
+            membership: if following.may_leave { None } else { self.state.membership.clone() },
         })))
     }
 
@@ -84,7 +84,9 @@ impl Machine {
                 self.is_blank = false;
                 self.has_joined = true;
                 // The AOF does not record the position of an incomplete log.
-                self.state.synced_from.take_if(|_| !self.is_complete);
+                if !self.is_complete {
+                    self.state.synced_from = None;
+                }
                 (Join::Proceed(Some(Ticket { id: self.state.id, term, is_fetch: false })), None)
             }
             Reply::Dissolved => {
@@ -121,8 +123,8 @@ impl Machine {
     /// Returns `join`, unless it would take data although the state could not be stored.
     pub fn confirm_join(&self, join: Join) -> Join {
         match (&join, &self.store_failure) {
-            (Join::Proceed(_), Some((reason, _))) if !self.is_durable() => {
-                Join::Refuse(reason.clone())
+            (Join::Proceed(_), Some(failure)) if !self.is_durable() => {
+                Join::Refuse(failure.reason.clone())
             }
             _ => join,
         }

@@ -132,7 +132,9 @@ impl Machine {
             Role::Leader(leadership) => {
                 leadership.handle_join(replica, join.primary.clone(), facts.now_ms)
             }
-            Role::Candidate(election) => drop(election.joiners.insert(replica.id, replica.address)),
+            Role::Candidate(election) => {
+                election.joiners.insert(replica.id, replica.address);
+            }
             Role::Replica(_) if join.asks_takeover && join.term >= self.state.term => {
                 self.log(format!("{} asks this node to take over", replica.address));
                 self.handle_nomination(facts);
@@ -141,7 +143,8 @@ impl Machine {
         }
     }
 
-    /// Returns whether this empty primary takes no replicas, because an absent node may have the data.
+    /// Returns whether this empty primary takes no replicas, because an absent node may have the
+    /// data.
     pub(super) fn refuses_new_shard(&self) -> bool {
         self.is_blank && !self.facts.allows_new_shard
     }

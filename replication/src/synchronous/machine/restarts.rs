@@ -1,5 +1,5 @@
-//! How a member proves after a restart that it is still complete (rule 15): with the seal of a clean
-//! shutdown, or by acknowledging only what its AOF has synced.
+//! How a member proves after a restart that it is still complete (rule 15): with the seal of a
+//! clean shutdown, or by acknowledging only what its AOF has synced.
 
 use super::{Machine, Role, Stage};
 use crate::synchronous::action::{Action, Facts};
@@ -44,14 +44,17 @@ impl Machine {
         let is_alone = self.state.is_solitary() && log_term == term && term.was_begun_by(id);
         self.is_complete |= is_alone;
         self.is_blank = is_alone && facts.is_empty;
-        self.state.synced_from.take_if(|_| !self.is_complete);
+        if !self.is_complete {
+            self.state.synced_from = None;
+        }
         if self.has_shard() {
             self.heartbeats.grant(None, true, facts.now_ms);
         }
         self.tick(facts);
     }
 
-    /// Handles a shutdown whose data is saved, and can no longer change. Further inputs are ignored.
+    /// Handles a shutdown whose data is saved, and can no longer change. Further inputs are
+    /// ignored.
     pub fn handle_shutdown(&mut self, facts: &Facts) {
         if self.stage == Stage::Running && self.has_shard() && self.is_complete && facts.is_exact {
             self.state.seal = Some((facts.replid, facts.offset));

@@ -10,7 +10,10 @@ impl Machine {
     /// Returns the summary for a snapshot at the current end of the log, unless the log is
     /// incomplete.
     pub fn log_summary(&self) -> Option<LogSummary> {
-        let shard = self.state.shard.filter(|_| self.is_complete)?;
+        if !self.is_complete {
+            return None;
+        }
+        let shard = self.state.shard?;
         let membership = self.state.membership.clone()?;
         Some(LogSummary {
             shard,

@@ -61,7 +61,7 @@ impl Machine {
 
     /// Says why the state file could not be written, until it has been.
     pub fn store_error(&self) -> Option<&str> {
-        self.store_failure.as_ref().map(|(reason, _)| reason.as_str())
+        self.store_failure.as_ref().map(|failure| failure.reason.as_str())
     }
 
     /// Explains the status in a phrase, or returns an empty string if nothing is wrong.
