@@ -88,7 +88,8 @@ impl Log {
     /// and never see the new one.
     pub fn start(&self, offset: u64) {
         let mut state = self.lock_settled();
-        (state.chain, state.database) = (None, None);
+        state.chain = None;
+        state.database = None;
         self.first.store(offset, Ordering::Release);
         state.chain = Some(Chain::new(offset, self.end.clone(), &self.memory));
         self.active.store(true, Ordering::Release);
@@ -119,8 +120,9 @@ impl Log {
     }
 
     /// Returns the replication log's committed end offset, which is the number of bytes in the
-    /// replication stream so far. It covers all appends that have returned, so it waits if one of them
-    /// is behind an append that has not. Code that runs in every iteration uses one of the next two.
+    /// replication stream so far. It covers all appends that have returned, so it waits if one of
+    /// them is behind an append that has not. Code that runs in every iteration uses one of the
+    /// next two.
     #[inline]
     pub fn end(&self) -> u64 {
         self.end.settled()
@@ -139,8 +141,9 @@ impl Log {
     }
 
     /// Returns an offset from which the log has nothing but writes and SELECTs, up to any
-    /// [`Log::end`] that was read before. Earlier bytes may also be commands for replicas only, such
-    /// as PING or PUBLISH. It never decreases, so it also holds for readers of earlier contents.
+    /// [`Log::end`] that was read before. Earlier bytes may also be commands for replicas only,
+    /// such as PING or PUBLISH. It never decreases, so it also holds for readers of earlier
+    /// contents.
     pub fn only_writes_from(&self) -> u64 {
         self.only_writes_from.load(Ordering::Relaxed)
     }
@@ -171,7 +174,8 @@ impl Log {
         self.append(1, runs, |_, _| {})
     }
 
-    /// Like [`Log::append_propagated`], for one run. With several workers, every write takes this path.
+    /// Like [`Log::append_propagated`], for one run. With several workers, every write takes this
+    /// path.
     pub fn append_run(&self, database: usize, bytes: &[u8]) {
         let mut state = self.lock();
         let is_selected = state.database == Some(number_of(database)) && !state.is_sealed;
@@ -195,7 +199,8 @@ impl Log {
     /// Like [`Log::append_transaction`], for a script that has chosen different commands for the
     /// replicas and the AOF. The log gets the former, and the latter become its [`Substitute`].
     pub fn append_split(&self, replicas: &[(usize, &[u8])], aof: &[(usize, &[u8])]) {
-        let substitutes = self.lock().substitutes.upgrade().filter(|_| replicas != aof);
+        let recorded = self.lock().substitutes.upgrade();
+        let substitutes = if replicas == aof { None } else { recorded };
         let Some(substitutes) = substitutes else {
             self.append_transaction(replicas.len(), replicas.iter().copied());
             return;
@@ -350,7 +355,10 @@ impl Log {
         measure: impl FnOnce(&mut Option<u32>) -> u64,
         on_reserved: impl FnOnce(&mut LogState, Range<u64>),
     ) -> Option<Reservation> {
-        let state = &mut *self.is_active().then(|| self.lock())?;
+        if !self.is_active() {
+            return None;
+        }
+        let state = &mut *self.lock();
         if state.is_sealed {
             return None;
         }
@@ -463,7 +471,8 @@ impl<O: Output> Encoder<'_, O> {
             return;
         }
         self.database = Some(number);
-        let (mut digits, mut length) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut digits = itoa::Buffer::new();
+        let mut length = itoa::Buffer::new();
         let digits = digits.format(number);
         self.output.write(b"*2\r\n$6\r\nSELECT\r\n$");
         self.output.write(length.format(digits.len()).as_bytes());

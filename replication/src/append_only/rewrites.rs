@@ -69,7 +69,8 @@ impl Rewrites {
 
     /// Schedules or unschedules a rewrite, and ends the pause after earlier failures.
     pub fn schedule(&mut self, is_scheduled: bool) {
-        (self.report.is_scheduled, self.retry_at_ms) = (is_scheduled, 0);
+        self.report.is_scheduled = is_scheduled;
+        self.retry_at_ms = 0;
     }
 
     /// Returns why a rewrite should start now, if one should. The AOF has `bytes`, and
@@ -117,7 +118,8 @@ impl Rewrites {
     }
 
     pub fn handle_started(&mut self, now_ms: u64) {
-        (self.report.since_ms, self.report.is_scheduled) = (Some(now_ms), false);
+        self.report.since_ms = Some(now_ms);
+        self.report.is_scheduled = false;
         self.report.rewrites += 1;
         self.has_local_writes = self.local_write_ms.take().is_some();
     }
@@ -148,12 +150,15 @@ impl Rewrites {
 
     /// Handles a new base, with which the AOF has `bytes`: loaded, rewritten or received.
     pub fn handle_base(&mut self, bytes: u64) {
-        (self.report.base_bytes, self.report.failures_in_a_row, self.retry_at_ms) = (bytes, 0, 0);
+        self.report.base_bytes = bytes;
+        self.report.failures_in_a_row = 0;
+        self.retry_at_ms = 0;
     }
 
     /// Resets the statistics after the rewrite at startup, which no user has requested.
     pub fn reset_statistics(&mut self) {
-        (self.report.rewrites, self.report.last_took_s) = (0, None);
+        self.report.rewrites = 0;
+        self.report.last_took_s = None;
     }
 }
 

@@ -299,10 +299,8 @@ mod tests {
     #[test]
     fn unknown_capabilities_are_ignored() {
         let none = ReplicaCapabilities::default();
-        let (eof, psync2) = (
-            ReplicaCapabilities { eof: true, ..none },
-            ReplicaCapabilities { psync2: true, ..none },
-        );
+        let eof = ReplicaCapabilities { eof: true, ..none };
+        let psync2 = ReplicaCapabilities { psync2: true, ..none };
         check(
             &["replconf", "capa", "eof", "capa", "PSYNC2", "capa", "lz4"],
             Ok(&[Capabilities(eof), Capabilities(psync2), Capabilities(none)]),

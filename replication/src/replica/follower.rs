@@ -1,16 +1,16 @@
 //! The state machine of a replica's link to its primary, from one connection to the next.
 //!
 //! A lost link is reconnected at once, before the primary's backlog is overwritten. After a failed
-//! attempt the replica pauses for a second. Each *fault*, which is data from the primary that cannot
-//! be applied, doubles that pause.
+//! attempt the replica pauses for a second. Each *fault*, which is data from the primary that
+//! cannot be applied, doubles that pause.
 //!
 //! A full sync may outlast its link. An interleaved one is *suspended* until the next link resumes
 //! it. One whose RDB has arrived is installed, and the next link waits for that. Any other fails.
 //!
-//! Some data can never be loaded: an unsupported value type or RDB version, more databases than this
-//! node has, or functions that do not load. Each attempt would cost the primary a snapshot, so the
-//! replica *refuses* that primary, and only polls its replication ID. A new ID means that it was
-//! restarted, perhaps as another version, or replaced. REPLICAOF forces a retry.
+//! Some data can never be loaded: an unsupported value type or RDB version, more databases than
+//! this node has, or functions that do not load. Each attempt would cost the primary a snapshot, so
+//! the replica *refuses* that primary, and only polls its replication ID. A new ID means that it
+//! was restarted, perhaps as another version, or replaced. REPLICAOF forces a retry.
 //!
 //! A command that keeps failing is bypassed with a full sync, as [`Detour`] decides.
 
@@ -166,9 +166,11 @@ impl Follower {
 
     /// Starts to follow the primary. The follower must be [idle](Follower::is_idle).
     pub fn start(&mut self, asks_takeover: bool) {
-        (self.is_following, self.asks_takeover) = (true, asks_takeover);
-        (self.retry, self.pause_ms, self.accepts_omissions) =
-            (Retry::AfterPause, PAUSE_MS_MIN, true);
+        self.is_following = true;
+        self.asks_takeover = asks_takeover;
+        self.retry = Retry::AfterPause;
+        self.pause_ms = PAUSE_MS_MIN;
+        self.accepts_omissions = true;
         self.detour = Detour::default();
         self.partial_write = None;
         self.begin_attempt();
@@ -278,7 +280,9 @@ impl Follower {
         match &mut self.sync {
             Some(sync) if sync.is_resumable => {
                 sync.suspended_since_ms.get_or_insert(now_ms);
-                self.actions.extend((!sync.is_installing).then_some(FollowerAction::SuspendLoad));
+                if !sync.is_installing {
+                    self.actions.push_back(FollowerAction::SuspendLoad);
+                }
             }
             Some(sync) if !sync.is_installing => {
                 // The parser may be waiting for bytes that a corrupt length has announced.
@@ -365,7 +369,9 @@ impl Follower {
     pub fn handle_sync_resumed(&mut self) -> bool {
         let Some(sync) = self.sync.as_mut().filter(|sync| sync.is_resumable) else { return false };
         sync.suspended_since_ms = None;
-        self.actions.extend((!sync.is_installing).then_some(FollowerAction::ResumeLoad));
+        if !sync.is_installing {
+            self.actions.push_back(FollowerAction::ResumeLoad);
+        }
         self.set_link_state(LinkState::Sync);
         true
     }
@@ -377,7 +383,9 @@ impl Follower {
     }
 
     pub fn handle_rdb_received(&mut self) {
-        self.sync.iter_mut().for_each(|sync| sync.is_installing = true);
+        if let Some(sync) = &mut self.sync {
+            sync.is_installing = true;
+        }
     }
 
     /// Handles a snapshot with omitted keys that could not be made consistent.
@@ -398,7 +406,7 @@ impl Follower {
     /// attempt could succeed.
     pub fn handle_sync_failed(&mut self, reason: &str, refused: Option<Replid>, now_ms: u64) {
         // After a detour, the stream may still continue from this node's offset.
-        self.report.refused = refused.filter(|_| !self.detour.is_syncing());
+        self.report.refused = if self.detour.is_syncing() { None } else { refused };
         self.detour.handle_sync_ended(refused.is_some(), now_ms);
         self.discard_sync(reason);
         self.handle_fault(reason, now_ms);

@@ -144,7 +144,7 @@ impl SortedSetDecoder {
     ) -> Result<Collection, DecodeError> {
         let SortedSetDecoder { pairs, small_bytes, small_pairs, large, merges_duplicates } = self;
         let DecodeContext { hasher, limits } = builder;
-        let twice = || Input::malformed(start, "duplicate sorted set member");
+        let duplicate = || Input::malformed(start, "duplicate sorted set member");
         let add = |set: &mut SortedSet, member: &[u8], score: f64| {
             if !set.has_room() {
                 return Err(Input::malformed(start, "sorted set is too large"));

@@ -99,7 +99,8 @@ fn an_interleaved_sync_is_resumed_until_the_timeout() {
 
 #[test]
 fn any_other_sync_fails_with_its_link_unless_its_rdb_has_arrived() {
-    let (mut failing, mut follower) = (linked(), linked());
+    let mut failing = linked();
+    let mut follower = linked();
     failing.handle_sync_began(false, false);
     failing.handle_link_closed(0);
     assert!(is_discarded(&mut failing));
