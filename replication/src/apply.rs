@@ -1,11 +1,11 @@
-//! Splits a run of the replication stream into shares that several workers can apply at once.
+//! Splits a part of the replication stream into partitions that several workers can apply at once.
 //!
-//! Each stripe belongs to one share, so every key's commands keep their order. The caller locks the
-//! stripes of the whole [`Plan`], which makes it atomic: clients see the data before or after it.
-//! A transaction therefore needs no MULTI, but is never split between plans.
+//! Each stripe belongs to one partition, so every key's commands keep their order. The caller locks
+//! the stripes of the whole [`Plan`], which makes it atomic: clients see the data before or after
+//! it. A transaction therefore needs no MULTI, but is never split between plans.
 //!
-//! A plan ends before a command that is not a plain write, or whose keys are in different shares.
-//! That command runs on the link's own worker.
+//! A plan ends before a command that is not a plain write, or whose keys are in different
+//! partitions. That command runs on the link's own worker.
 
 use std::sync::Arc;
 
@@ -21,27 +21,32 @@ use ringfort_store::number_set::NumberSet;
 /// which the replica's clients wait.
 pub const PLAN_BYTES_MAX: usize = 192 << 10;
 
-/// Consecutive commands of one share, in RESP.
+/// Consecutive commands of one partition, in RESP.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Run {
     pub database: usize,
     pub commands: Vec<u8>,
 }
 
+/// A part of the replication stream, divided into partitions that workers apply in parallel.
 #[derive(Debug)]
 pub struct Plan {
+    /// The commands of each partition, in the order of the stream.
     pub shares: Vec<Vec<Run>>,
+    /// The stripes that the caller must lock.
     pub stripes: NumberSet,
     /// The length of the input that the plan covers.
     pub bytes: usize,
     pub commands: u64,
     /// The database that the stream has selected at the plan's end.
     pub database: usize,
-    /// Whether the last share is for the worker that plans. It has half as many stripes.
+    /// Whether the last partition is for the worker that builds the plan. That partition has half
+    /// as many stripes as each of the others.
     pub has_own_share: bool,
 }
 
 impl Plan {
+    /// Returns the index of the partition that has the commands on `stripe`.
     pub fn share_of(&self, stripe: usize) -> usize {
         match self.has_own_share {
             true => stripe % (2 * self.shares.len() - 1) / 2,
@@ -62,13 +67,13 @@ pub struct Planner {
 }
 
 struct Write {
-    share: usize,
+    partition: usize,
     database: usize,
     range: std::ops::Range<usize>,
 }
 
 enum Step {
-    Write { share: usize },
+    Write { partition: usize },
     Select(usize),
     Multi,
     Exec,
@@ -85,7 +90,7 @@ impl Planner {
         Planner { plan, databases, excluded: None, has_ended: false, unit: Vec::new() }
     }
 
-    /// Adds a share for the worker that plans. Call it before [`Planner::extend`].
+    /// Adds a partition for the worker that plans. Call it before [`Planner::extend`].
     pub fn with_own_share(mut self) -> Planner {
         self.plan.shares.push(Vec::new());
         self.plan.has_own_share = true;
@@ -109,7 +114,8 @@ impl Planner {
             let first = start;
             let rest = &input[start..];
             batch.clear();
-            // The link finds a protocol error again, and reports it.
+            // A protocol error only stops the plan here. The link parses these bytes again, and
+            // reports it.
             let _ = Parser::default().parse(rest, &Limits::NONE, BATCH_COMMANDS, &mut batch);
             if batch.is_empty() {
                 return;
@@ -124,8 +130,8 @@ impl Planner {
                     _ => None,
                 };
                 match (step, is_in_transaction) {
-                    (Some(Step::Write { share }), _) => {
-                        self.unit.push(Write { share, database, range })
+                    (Some(Step::Write { partition }), _) => {
+                        self.unit.push(Write { partition, database, range })
                     }
                     (Some(Step::Select(selected)), _) => database = selected,
                     (Some(Step::Multi), false) => is_in_transaction = true,
@@ -162,18 +168,18 @@ impl Planner {
         {
             return None;
         }
-        // A stripe of a command that turns out not to fit is locked in vain, which is harmless.
+        // A stripe of a command that turns out not to fit is locked needlessly, which is harmless.
         let mut share_of = |key: &[u8]| {
             let stripe = slot_of(key).stripe();
             self.plan.stripes.insert(stripe);
             self.plan.share_of(stripe)
         };
         if let Some(at) = command.spec.only_key() {
-            return Some(Step::Write { share: share_of(command.args.at(at)) });
+            return Some(Step::Write { partition: share_of(command.args.at(at)) });
         }
         let mut shares = command.keys().map(share_of);
-        let share = shares.next()?;
-        shares.all(|other| other == share).then_some(Step::Write { share })
+        let partition = shares.next()?;
+        shares.all(|other| other == partition).then_some(Step::Write { partition })
     }
 
     #[inline]
@@ -181,8 +187,8 @@ impl Planner {
         let plan = &mut self.plan;
         plan.commands += self.unit.len() as u64;
         let capacity = PLAN_BYTES_MAX / plan.shares.len();
-        for Write { share, database, range } in self.unit.drain(..) {
-            let runs = &mut plan.shares[share];
+        for Write { partition, database, range } in self.unit.drain(..) {
+            let runs = &mut plan.shares[partition];
             if runs.last().is_none_or(|run| run.database != database) {
                 let commands = Vec::with_capacity(if runs.is_empty() { capacity } else { 0 });
                 runs.push(Run { database, commands });
@@ -264,7 +270,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_share_has_its_writes_in_order_however_the_input_arrives(
+        fn each_partition_has_its_writes_in_order_however_the_input_arrives(
             writes in prop::collection::vec((0..20usize, 0..2usize, any::<bool>()), 0..100),
             shares in 1..5usize,
             piece_bytes in 1..300usize,
@@ -276,8 +282,8 @@ mod tests {
                 let write = format!("SET {key} {number}");
                 let lines = ["MULTI", &select, &write, "EXEC"];
                 input.extend(encode(if is_wrapped { &lines } else { &lines[1..3] }));
-                let share = slot_of(key.to_string().as_bytes()).stripe() % shares;
-                expected[share].extend(encode(&[&write]).into_iter().map(|byte| (database, byte)));
+                let partition = slot_of(key.to_string().as_bytes()).stripe() % shares;
+                expected[partition].extend(encode(&[&write]).into_iter().map(|byte| (database, byte)));
             }
             let mut planner = Planner::new(shares, 0, 2);
             (0..input.len()).step_by(piece_bytes).for_each(|end| planner.extend(&input[..end]));

@@ -7,8 +7,8 @@
 
 use crate::interleaved::Priority;
 
-/// While old values pile up, writers wait once this much of the log is unsent. The log has a small
-/// share of the link then, so a wait is still short.
+/// While old values pile up, writers wait once this much of the log is unsent. The log gets a small
+/// fraction of the link then, so a wait is still short.
 const SHORT_QUEUE_BYTES: u64 = 64 << 10;
 
 /// The old values get priority only while less than this much of the log is unsent.

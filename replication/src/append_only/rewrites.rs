@@ -6,7 +6,7 @@ const RETRY_MS: u64 = 1000;
 const DOUBLINGS_MAX: u64 = 6;
 
 /// A replica's own writes wait at least this long for their rewrite, and this many times as long
-/// as the last one took. That bounds the share of time that such rewrites take.
+/// as the last one took. That bounds the fraction of time that such rewrites take.
 const LOCAL_WRITES_DELAY_MS_MIN: u64 = 5000;
 const LOCAL_WRITES_DELAY_FACTOR: u64 = 20;
 
@@ -111,8 +111,8 @@ impl Rewrites {
         self.local_write_ms = None;
     }
 
-    /// Returns whether a failed sync may cause a rewrite now. A disk may accept each base, and still
-    /// fail each sync of the next incremental file.
+    /// Returns whether a failed sync may cause a rewrite now. A disk may accept each base, and
+    /// still fail each sync of the next incremental file.
     pub fn may_repair(&self, now_ms: u64) -> bool {
         now_ms >= self.repair_at_ms
     }

@@ -156,8 +156,9 @@ impl Sender {
         outgoing
     }
 
-    /// Writes a frame of the part whose turn it is, and fills the rest of the send with the other.
-    /// A busy worker sends rarely, and would otherwise spend every send on a few bytes of log.
+    /// Writes a frame of the log or the snapshot, whichever is due under `priority`, and fills the
+    /// rest of the send with the other. A busy worker sends rarely, and would otherwise spend every
+    /// send on a few bytes of log.
     fn write_frames(&mut self, priority: Priority, mut bytes_max: usize, outgoing: &mut Outgoing) {
         let (first, second, ratio) = match priority {
             Priority::Log => (FrameKind::Log, FrameKind::Snapshot, 7),

@@ -325,7 +325,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => length.prop_map(Step::Raw),
         1 => Just(Step::Forget),
         3 => prop_oneof![Just(0u64), 0u64..200_000].prop_map(Step::Trim),
-        4 => (0u64..=1000, -1i64..=1).prop_map(|(share, shift)| Step::Join(share, shift)),
+        4 => (0u64..=1000, -1i64..=1).prop_map(|(per_mille, shift)| Step::Join(per_mille, shift)),
         8 => (any::<usize>(), prop_oneof![0usize..100, 0usize..200_000])
             .prop_map(|(reader, max)| Step::Read(reader, max)),
         2 => any::<usize>().prop_map(Step::Leave),
@@ -427,8 +427,8 @@ proptest! {
                         prop_assert!(log.backlog_bytes() <= keep.saturating_add(BLOCK_BYTES));
                     }
                 }
-                Step::Join(share, shift) => {
-                    let offset = log.first() + log.backlog_bytes() * share / 1000;
+                Step::Join(per_mille, shift) => {
+                    let offset = log.first() + log.backlog_bytes() * per_mille / 1000;
                     let Some(offset) = offset.checked_add_signed(shift) else { continue };
                     let inside = plain.active && (log.first()..=log.end()).contains(&offset);
                     let reader = log.reader_at(offset);

@@ -88,7 +88,7 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AfterSnapshot {
     Stream,
-    /// A replica finds an end mark only if no bytes follow it, so the stream must wait.
+    /// A replica finds the EOF mark only if no bytes follow it, so the stream must wait.
     AwaitAck,
     Close,
 }

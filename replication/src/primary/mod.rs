@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | [interleaved](crate::interleaved) | `capa ringfort-interleaved` | with the snapshot |
 //! | two connections | `capa rdb-channel-repl` or `dual-channel` | on the first connection |
-//! | streamed, with an end mark | `capa eof` | after the first acknowledgement |
+//! | streamed, with an EOF mark | `capa eof` | after the first acknowledgement |
 //! | from a file, with a length | the only kind with `repl-diskless-sync no` | after the file |
 
 mod admission;

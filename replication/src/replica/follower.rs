@@ -12,11 +12,11 @@
 //! the replica *refuses* that primary, and only polls its replication ID. A new ID means that it
 //! was restarted, perhaps as another version, or replaced. REPLICAOF forces a retry.
 //!
-//! A command that keeps failing is bypassed with a full sync, as [`Detour`] decides.
+//! A command that keeps failing is bypassed with a full sync, as [`ForcedResync`] decides.
 
 use std::collections::VecDeque;
 
-use super::detour::Detour;
+use super::forced_resync::ForcedResync;
 use crate::identity::Replid;
 
 const PAUSE_MS_MIN: u64 = 1000;
@@ -151,7 +151,7 @@ pub struct Follower {
     accepts_omissions: bool,
     /// The connection has ended, but its remaining commands cannot be applied yet.
     is_stranded: bool,
-    detour: Detour,
+    forced_resync: ForcedResync,
     /// When the last write was applied only in part, and the pause that followed.
     partial_write: Option<PartialWrite>,
     actions: VecDeque<FollowerAction>,
@@ -171,7 +171,7 @@ impl Follower {
         self.retry = Retry::AfterPause;
         self.pause_ms = PAUSE_MS_MIN;
         self.accepts_omissions = true;
-        self.detour = Detour::default();
+        self.forced_resync = ForcedResync::default();
         self.partial_write = None;
         self.begin_attempt();
     }
@@ -201,7 +201,7 @@ impl Follower {
             return None;
         }
         self.stage = Stage::Linked(LinkState::Handshake);
-        let wants_snapshot = self.detour.is_wanted();
+        let wants_snapshot = self.forced_resync.is_wanted();
         Some(LinkRequest {
             resumes: self.sync.is_some(),
             wants_snapshot,
@@ -237,17 +237,18 @@ impl Follower {
     /// Handles commands of the stream that were applied.
     pub fn handle_applied(&mut self) {
         self.pause_ms = PAUSE_MS_MIN;
-        self.detour.handle_applied();
+        self.forced_resync.handle_applied();
     }
 
     /// Handles a [fault](Follower::handle_fault) in the stream, which a full sync would bypass.
     pub fn handle_failed_command(&mut self, now_ms: u64) {
-        self.detour.handle_failed_command(now_ms);
+        self.forced_resync.handle_failed_command(now_ms);
     }
 
     /// Handles a [fault](Follower::handle_fault) after which only a full sync can follow. Applied
     /// commands do not reset this pause, or a repeated write would keep the primary taking
-    /// snapshots. It stays shorter than a detour's, because the replica serves no reads meanwhile.
+    /// snapshots. It stays shorter than a forced_resync's, because the replica serves no reads
+    /// meanwhile.
     pub fn handle_partial_write(&mut self, now_ms: u64) {
         let is_recent = |last: &PartialWrite| now_ms < last.at_ms + PARTIAL_WRITE_MEMORY_MS;
         let doubled_ms = self.partial_write.filter(is_recent).map_or(0, |last| 2 * last.pause_ms);
@@ -362,7 +363,7 @@ impl Follower {
         self.sync =
             Some(Sync { is_installing: false, is_resumable, is_parsed, suspended_since_ms: None });
         self.set_link_state(LinkState::Sync);
-        self.detour.handle_sync_began();
+        self.forced_resync.handle_sync_began();
     }
 
     /// Continues the suspended sync on the new link. Returns false if it has ended meanwhile.
@@ -405,9 +406,9 @@ impl Follower {
     /// Handles a sync that cannot be loaded. `refused` is the primary's replication ID if no later
     /// attempt could succeed.
     pub fn handle_sync_failed(&mut self, reason: &str, refused: Option<Replid>, now_ms: u64) {
-        // After a detour, the stream may still continue from this node's offset.
-        self.report.refused = if self.detour.is_syncing() { None } else { refused };
-        self.detour.handle_sync_ended(refused.is_some(), now_ms);
+        // After a forced resync, the stream may still continue from this node's offset.
+        self.report.refused = if self.forced_resync.is_syncing() { None } else { refused };
+        self.forced_resync.handle_sync_ended(refused.is_some(), now_ms);
         self.discard_sync(reason);
         self.handle_fault(reason, now_ms);
     }
@@ -416,7 +417,7 @@ impl Follower {
     /// meanwhile could not be applied.
     pub fn handle_sync_installed(&mut self, fault: Option<&str>, now_ms: u64) {
         self.sync = None;
-        self.detour.handle_sync_ended(false, now_ms);
+        self.forced_resync.handle_sync_ended(false, now_ms);
         if let Some(reason) = fault {
             return self.handle_fault(reason, now_ms);
         }

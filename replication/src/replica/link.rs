@@ -5,7 +5,7 @@ const KEEPALIVE_MS: u64 = 1000;
 /// What the primary's next bytes are. `H` is the state of the handshake.
 pub enum LinkPhase<H> {
     Handshake(H),
-    /// The input is an RDB with a length or an end mark.
+    /// The input is an RDB with a length or an EOF mark.
     Snapshot,
     /// The input is an interleaved sync.
     Interleaved,
@@ -148,8 +148,9 @@ mod tests {
         check(LinkPhase::Buffering, LinkFacts { is_paused: true, ..installing }, newline, false);
     }
 
-    /// Regression: a replica that does not apply its stream must not satisfy `min-replicas-to-write`,
-    /// and must not blame the primary for the silence of a link that it has stopped reading.
+    /// Regression: a replica that does not apply its stream must not satisfy
+    /// `min-replicas-to-write`, and must not blame the primary for the silence of a link that it
+    /// has stopped reading.
     #[test]
     fn a_stalled_stream_is_not_acknowledged() {
         let stalled = LinkFacts { is_stalled: true, ..ONLY };

@@ -3,8 +3,8 @@
 //! may be logged and acknowledged. A [`LinkTimer`] decides on keepalives and timeouts.
 
 mod cursor;
-mod detour;
 mod follower;
+mod forced_resync;
 mod link;
 
 pub use cursor::StreamCursor;

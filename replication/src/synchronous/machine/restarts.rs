@@ -7,8 +7,8 @@ use crate::synchronous::message::LogSummary;
 use crate::synchronous::state::State;
 
 impl Machine {
-    /// Handles the summary in the last mark of the AOF, before [`Machine::handle_loaded`]. The log
-    /// must have been started at the mark's offset.
+    /// Handles the summary in the last checkpoint of the AOF, before [`Machine::handle_loaded`].
+    /// The log must have been started at the checkpoint's offset.
     pub fn handle_recovered(&mut self, summary: LogSummary, facts: &Facts) {
         // The stored membership may have more members than the AOF, and they may have a primary.
         if Some(summary.shard) != self.state.shard
@@ -109,7 +109,7 @@ mod tests {
     use crate::synchronous::testing::{address, facts, membership, term};
     use crate::synchronous::{MemberId, ShardId, Term};
 
-    /// Restarts a replica of shard 1 from an AOF whose last mark has `shard` and `position`.
+    /// Restarts a replica of shard 1 from an AOF whose last checkpoint has `shard` and `position`.
     fn restart(synced_from: Option<(Term, u64)>, shard: u64, position: (Term, u64)) -> Machine {
         let membership = membership(1, &[1, 2, 3]);
         let state = State {
