@@ -179,6 +179,7 @@ pub struct Failover {
 }
 
 impl Failover {
+    /// Returns the stage of the running failover, or [`FailoverStage::NoFailover`].
     pub fn stage(&self) -> FailoverStage {
         self.stage
     }

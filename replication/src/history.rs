@@ -21,8 +21,8 @@ pub struct Condition {
     /// The data is a complete copy of a primary's dataset at some point: from a finished sync, from
     /// a file with a replication offset, or from this node's own time as a primary.
     pub is_whole: bool,
-    /// The replica has applied some writes of its primary without earlier ones. Such data is neither
-    /// served nor saved.
+    /// The replica has applied some writes of its primary without earlier ones. Such data is
+    /// neither served nor saved.
     pub is_inconsistent: bool,
     /// A client has written to this replica. Such writes are in neither the log nor the AOF.
     pub has_local_writes: bool,
@@ -47,6 +47,7 @@ pub struct SyncPoint {
 }
 
 impl SyncPoint {
+    /// Whether the RDB omits keys that only the following log restores.
     pub fn is_partial(&self) -> bool {
         self.consistent_at > self.offset
     }
@@ -67,6 +68,7 @@ pub struct StreamChanges {
     pub dialect: Option<Dialect>,
 }
 
+/// A node's role, replication IDs and dialect, which change together with its log.
 #[derive(Debug)]
 pub struct History {
     log: Arc<Log>,
@@ -124,8 +126,9 @@ impl History {
         self.condition.is_replica = true;
     }
 
-    /// Continues from the position that was stored with the data. A primary keeps `stored` only as
-    /// its previous ID, because it may have sent more of that history than it has stored.
+    /// Continues from the position that was stored with the data. A primary may have sent its
+    /// replicas more of that history than it has stored, so its new writes would reuse their
+    /// offsets. It therefore keeps `stored` only as its previous ID.
     pub fn restore(&mut self, stored: Replid, offset: u64) {
         let own = self.identity.replid();
         self.identity.replace(stored);
@@ -162,7 +165,8 @@ impl History {
     }
 
     /// Makes a replica a primary, and returns its [previous ID](Identity::replid2). A replica that
-    /// has diverged keeps none, so that other nodes get its data by a full sync. Panics on a primary.
+    /// has diverged keeps none, so that other nodes get its data by a full sync. Panics on a
+    /// primary.
     pub fn promote(&mut self, new: Replid) -> Option<(Replid, u64)> {
         assert!(self.condition.is_replica, "only a replica is promoted");
         match self.condition.has_diverged() {
@@ -212,7 +216,8 @@ impl History {
         self.condition.has_evicted = false;
     }
 
-    /// Records that the log has restored the keys that the RDB omitted. Panics if it ends too early.
+    /// Records that the log has restored the keys that the RDB omitted. Panics if it ends too
+    /// early.
     pub fn complete_sync(&mut self, point: SyncPoint) {
         assert!(self.log.end() >= point.consistent_at, "the data is still partial");
         self.mark_whole();
@@ -229,14 +234,17 @@ impl History {
         self.condition.is_whole = false;
     }
 
+    /// Sets [`Condition::is_whole`].
     pub fn mark_whole(&mut self) {
         self.condition.is_whole = true;
     }
 
+    /// Sets [`Condition::is_inconsistent`], so that the data is neither served nor saved.
     pub fn mark_inconsistent(&mut self) {
         self.condition.is_inconsistent = true;
     }
 
+    /// Records a client's write to this replica, after which it has diverged from its primary.
     pub fn note_local_write(&mut self) {
         self.condition.has_local_writes = true;
     }
@@ -251,7 +259,8 @@ impl History {
         }
     }
 
-    /// Returns whether this is the first eviction since the last full sync.
+    /// Records that this replica has evicted a key. Returns whether this is the first eviction
+    /// since the last full sync.
     pub fn note_eviction(&mut self) -> bool {
         !std::mem::replace(&mut self.condition.has_evicted, true)
     }

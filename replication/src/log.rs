@@ -110,6 +110,7 @@ impl Log {
         self.lock_settled().is_sealed = true;
     }
 
+    /// Whether [`Log::seal`] has been called.
     pub fn is_sealed(&self) -> bool {
         self.lock().is_sealed
     }
@@ -120,9 +121,9 @@ impl Log {
     }
 
     /// Returns the replication log's committed end offset, which is the number of bytes in the
-    /// replication stream so far. It covers all appends that have returned, so it waits if one of
-    /// them is behind an append that has not. Code that runs in every iteration uses one of the
-    /// next two.
+    /// replication stream so far. It covers all appends that have returned, so it may wait for an
+    /// earlier append that is still copying. That would stall a worker, so code that runs in every
+    /// event loop iteration uses [`Log::readable_end`] or [`Log::written_end`].
     #[inline]
     pub fn end(&self) -> u64 {
         self.end.settled()
@@ -208,7 +209,8 @@ impl Log {
         let mut bytes = Vec::new();
         Encoder { output: &mut bytes, database: None }.transaction(aof.len(), aof.iter().copied());
         let substitute = |state: &mut LogState, range| {
-            // The two forms may end in different databases.
+            // The replicas' commands and the AOF's may end in different databases, so the next
+            // command needs a SELECT.
             state.database = None;
             self.note_other_commands(&range);
             substitutes.push(Substitute { range, bytes });
@@ -220,7 +222,8 @@ impl Log {
         };
     }
 
-    /// Has the AOF write `line` before the next command that is appended. No append may be running.
+    /// Makes the AOF's writer insert `line` before the next command that is appended. No append may
+    /// be running.
     pub fn annotate_aof(&self, line: Vec<u8>) {
         let state = self.lock_settled();
         if let Some(substitutes) = state.substitutes.upgrade() {

@@ -4,6 +4,8 @@
 //! Writers wait while too much of the log is unsent, so they run at the rate of the link. They do
 //! not wait for a replica that has stalled: the output limit or the timeout ends that link. If it
 //! recovers, writers get half of its rate until the excess is gone.
+//!
+//! *Old values* are the values of changed keys that a running snapshot has yet to send.
 
 use crate::interleaved::Priority;
 
@@ -24,6 +26,7 @@ const STREAM_STALL_MS: u64 = 2000;
 /// The lower bound of the limits that are a fraction of the dataset.
 const SYNC_BYTES_MIN: u64 = 8 << 20;
 
+/// How much unsent log makes writers wait, and when the replica counts as stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     bytes_max: u64,
@@ -65,6 +68,7 @@ pub struct Produced {
     pub old_value_bytes: u64,
 }
 
+/// Whether writers must wait for a replica. They do at `Full`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     None,
@@ -127,6 +131,7 @@ impl Throttle {
         })
     }
 
+    /// Returns whether writers must wait for this replica. They never wait for a stalled one.
     pub fn pressure(&self, produced: Produced, now_ms: u64) -> Pressure {
         let Some(limits) = self.active_limits(now_ms) else { return Pressure::None };
         let has_old_values = self.has_old_values(produced);
@@ -138,6 +143,7 @@ impl Throttle {
         }
     }
 
+    /// Returns whether an interleaved sync should send the log or the snapshot first.
     pub fn priority(&self, produced: Produced) -> Priority {
         let is_short = produced.log_end.saturating_sub(self.offset) < SHORT_QUEUE_BYTES_MAX;
         if is_short && self.has_old_values(produced) {

@@ -3,8 +3,9 @@
 //! Each write ends with `#OFFSET:n`. If the [`LogSummary`] has changed, and in a new file, lines of
 //! the form `#QUORUM:index:text` precede it, because Redis limits an annotation's length.
 //!
-//! After a crash, commands may follow the last checkpoint. The member has not acknowledged them, so
-//! the checkpoint is a lower bound of its data that covers every acknowledgement.
+//! After a crash, commands may follow the last checkpoint, and the member does not know their
+//! offsets. It has not acknowledged them, so the checkpoint is a lower bound of its data that
+//! covers every acknowledgement.
 
 use std::fmt::Write;
 
@@ -13,6 +14,7 @@ use crate::synchronous::{LogSummary, Words};
 /// Keeps a line below 1,024 bytes, whatever the host names consist of.
 const CHARACTERS_MAX: usize = 250;
 
+/// A member's position in the replication log, and the summary of the records up to there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub offset: u64,
@@ -44,6 +46,7 @@ pub struct CheckpointReader {
 }
 
 impl CheckpointReader {
+    /// Handles the AOF's next annotation. Lines that are not part of a checkpoint are ignored.
     pub fn handle_annotation(&mut self, line: &[u8]) {
         let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches(['\r', '\n']);
         if let Some((index, part)) =

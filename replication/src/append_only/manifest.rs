@@ -23,6 +23,7 @@ pub enum AofFileKind {
     History,
 }
 
+/// One line of the manifest. `name` is a file in the AOF directory, never a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestEntry {
     pub name: String,
@@ -40,6 +41,7 @@ impl ManifestEntry {
     }
 }
 
+/// The files of an AOF. Its `Display` form is the text of the manifest file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub base: Option<ManifestEntry>,
@@ -75,6 +77,8 @@ impl fmt::Display for ManifestError {
 const LINE_BYTES_MAX: usize = 1024;
 
 impl Manifest {
+    /// Parses a manifest file, and fails at the first invalid line. Lines that start with `#` are
+    /// comments.
     pub fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
         let at_fault = |line, text: &[u8], reason| ManifestError {
             line,

@@ -16,6 +16,7 @@ use crate::rdb::{Entry, RdbError, RdbItem, Reader};
 /// Commands converted from an RDB are emitted in chunks of about this many bytes.
 const PIECE_BYTES: usize = 64 << 10;
 
+/// A converter for one RDB, which is fed with chunks of any length.
 pub struct RdbToCommands {
     reader: Reader,
     database: usize,

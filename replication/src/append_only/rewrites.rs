@@ -3,6 +3,7 @@
 /// The first pause after a failed rewrite.
 const RETRY_MS: u64 = 1000;
 
+/// How often that pause doubles after further failures.
 const DOUBLINGS_MAX: u64 = 6;
 
 /// A replica's own writes wait at least this long for their rewrite, and this many times as long
@@ -10,6 +11,7 @@ const DOUBLINGS_MAX: u64 = 6;
 const LOCAL_WRITES_DELAY_MS_MIN: u64 = 5000;
 const LOCAL_WRITES_DELAY_FACTOR: u64 = 20;
 
+/// The state and statistics of AOF rewrites, for INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RewriteReport {
     /// When the running rewrite started, in monotonic milliseconds. `None` if none is running.
@@ -49,6 +51,7 @@ pub enum RewriteOutcome {
     Failed { has_snapshot_point: bool },
 }
 
+/// Decides when the next AOF rewrite starts. The caller runs it, and reports its start and end.
 #[derive(Debug, Default)]
 pub struct Rewrites {
     report: RewriteReport,
@@ -111,8 +114,9 @@ impl Rewrites {
         self.local_write_ms = None;
     }
 
-    /// Returns whether a failed sync may cause a rewrite now. A disk may accept each base, and
-    /// still fail each sync of the next incremental file.
+    /// Returns whether a failed fsync may cause a rewrite now. A disk may accept each base, and
+    /// still fail each fsync of the next incremental file. Rewrites would then run back to back, so
+    /// a pause separates them.
     pub fn may_repair(&self, now_ms: u64) -> bool {
         now_ms >= self.repair_at_ms
     }
@@ -140,8 +144,8 @@ impl Rewrites {
             RewriteOutcome::Cancelled => {}
             RewriteOutcome::Failed { has_snapshot_point } => {
                 report.failures_in_a_row += 1;
-                // Only such a rewrite is expensive: it has cost a snapshot and left an extra
-                // incremental file.
+                // A rewrite that fails after its snapshot point has cost a snapshot and left an
+                // extra incremental file. Only such a failure lengthens the pause.
                 let doublings = if has_snapshot_point { report.failures_in_a_row } else { 0 };
                 self.retry_at_ms = now_ms + (RETRY_MS << doublings.min(DOUBLINGS_MAX));
             }

@@ -24,6 +24,7 @@ pub struct AofPosition {
 }
 
 impl AofPosition {
+    /// Returns the annotation, including its CRLF.
     pub fn line(&self) -> String {
         let AofPosition { replid, offset, database, checksum } = self;
         format!("#PLACE:{replid}:{offset}:{database}:{checksum:016x}\r\n")
@@ -122,6 +123,7 @@ enum ScannerState {
     Argument(u64),
 }
 
+/// Checks the syntax of an AOF, and tracks the offset up to which it is complete.
 #[derive(Debug, Default)]
 pub struct Scanner {
     state: ScannerState,
@@ -132,6 +134,7 @@ pub struct Scanner {
     begin: u64,
     /// The file offset up to which all commands and transactions are complete.
     whole: u64,
+    /// The start of a count or length line whose end is in a later chunk.
     begun: Vec<u8>,
     arguments_left: u64,
     /// The first bytes of the current AOF command's name, if the command has no arguments: enough
@@ -194,6 +197,7 @@ impl Scanner {
         }
     }
 
+    /// Whether the bytes scanned so far end outside any command, annotation and transaction.
     pub fn is_whole(&self) -> bool {
         self.whole == self.offset
     }

@@ -1,5 +1,5 @@
-//! The state machine of the AOF writer: who writes, when the file is synced, which writes may be
-//! acknowledged, and how failures end.
+//! The state machine of the AOF writer: which thread writes, when the file is synced, which writes
+//! may be acknowledged, and how failures end.
 //!
 //! The node has two threads for it, a **writer** and a **syncer**, which ask for their next step.
 //!
@@ -20,8 +20,10 @@ use std::collections::VecDeque;
 /// The interval between the starts of two syncs with `appendfsync everysec`.
 const SYNC_PERIOD_MS: u64 = 1000;
 
+/// The pause between attempts to write after a failure.
 const RETRY_MS: u64 = 100;
 
+/// The value of `appendfsync`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncPolicy {
     #[default]
@@ -39,7 +41,7 @@ enum Operation {
     Sync,
 }
 
-/// Who writes the new part of the log.
+/// Which thread writes the new part of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Worker,
@@ -70,6 +72,7 @@ pub struct Durability {
     pub is_stuck: bool,
 }
 
+/// What the writer thread does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriterStep {
     Write,
@@ -81,6 +84,7 @@ pub enum WriterStep {
     Sleep(Option<u64>),
 }
 
+/// What the syncer thread does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncerStep {
     /// Write and sync.
@@ -90,6 +94,7 @@ pub enum SyncerStep {
     Sleep(u64),
 }
 
+/// An action for the caller of [`AofWriter::poll_action`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriterAction {
     WakeWriter,
@@ -100,6 +105,7 @@ pub enum WriterAction {
     Recovered,
 }
 
+/// The state of one open AOF: how far it is written and synced, and which operations fail.
 #[derive(Debug, Default)]
 pub struct AofWriter {
     policy: SyncPolicy,
@@ -110,6 +116,7 @@ pub struct AofWriter {
     /// The offset that the running sync covers.
     syncing: Option<u64>,
     closed_at: Option<u64>,
+    /// A restart would load this AOF. Until then, a synced write is not durable.
     has_base: bool,
     /// The failing operations with their errors, the latest last.
     failures: Vec<(Operation, String)>,
@@ -142,6 +149,7 @@ impl AofWriter {
         }
     }
 
+    /// Tells both threads to finish. Nothing after the offset `log_end` is written.
     pub fn close(&mut self, log_end: u64) {
         self.closed_at = Some(log_end);
         self.actions.extend([WriterAction::WakeWriter, WriterAction::WakeSyncer]);
@@ -179,6 +187,7 @@ impl AofWriter {
         self.note(Operation::Write, result);
     }
 
+    /// Handles the result of preallocating disk space.
     pub fn handle_reserved(&mut self, result: Result<(), String>) {
         self.note(Operation::Reserve, result);
     }
@@ -202,6 +211,7 @@ impl AofWriter {
         is_durable
     }
 
+    /// Returns the writer thread's next step. `is_woken` is false if its sleep only timed out.
     pub fn poll_writer(&mut self, is_woken: bool, log_end: u64, now_ms: u64) -> WriterStep {
         if self.closed_at.is_some() {
             return WriterStep::Finish;
@@ -218,6 +228,7 @@ impl AofWriter {
         }
     }
 
+    /// Returns the syncer thread's next step. A wake-up causes an fsync under any policy.
     pub fn poll_syncer(&mut self, is_woken: bool, now_ms: u64) -> SyncerStep {
         if self.closed_at.is_some() {
             return SyncerStep::Exit;
@@ -257,6 +268,8 @@ impl AofWriter {
         self.failures.last().map(|(_, error)| error.as_str())
     }
 
+    /// Whether an fsync has failed. The kernel may have dropped the data, so only a rewrite makes
+    /// the AOF durable again.
     pub fn needs_rewrite(&self) -> bool {
         self.fails(Operation::Sync)
     }
@@ -273,6 +286,7 @@ impl AofWriter {
         self.failures.iter().any(|(failed, _)| *failed == operation)
     }
 
+    /// Records the result of `operation`, and queues actions if it has started or stopped failing.
     fn note(&mut self, operation: Operation, result: Result<(), String>) {
         if result.is_err() == self.fails(operation) {
             return;

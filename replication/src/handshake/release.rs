@@ -69,7 +69,8 @@ impl PrimaryFacts {
         PrimaryFacts {
             dialect: Some(Dialect::of_redis(json)),
             doubts,
-            // Standard arguments say nothing about a module that also has directives.
+            // Directives may have changed the defaults of a module that has them, so standard
+            // arguments leave its defaults unknown.
             filter_defaults: of_arguments.filter(|values| !has_directives || !values.is_standard()),
             hides_filter_defaults: has_directives,
         }
@@ -95,7 +96,8 @@ impl PrimaryFacts {
         }
         let is_ruled_out = match field(settings, CREATES_PATHS) {
             Some(value) => value.bytes() == Some(b"no"),
-            // A release that is known to have the feature may have renamed the directive.
+            // A release that is known to have the feature may have renamed the directive. A missing
+            // directive therefore counts only if the release is unknown.
             None => self.dialect.is_none(),
         };
         if is_ruled_out {

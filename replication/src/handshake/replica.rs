@@ -156,7 +156,7 @@ enum Command {
     Auth,
     /// A REPLCONF that awaits the primary's reply. Holds the command and option name, for messages.
     Replconf(&'static str),
-    /// A REPLCONF without which the request makes no sense.
+    /// A REPLCONF that the following PSYNC depends on, so an error reply ends the handshake.
     Required(&'static str),
     Hello,
     Settings,
@@ -231,6 +231,7 @@ impl Handshake {
         self.skips_settings = true;
     }
 
+    /// Returns whether the next expected reply is the one to CONFIG GET.
     pub fn awaits_settings(&self) -> bool {
         self.awaited.front() == Some(&Command::Settings)
     }
@@ -314,7 +315,8 @@ impl Handshake {
                 // These errors are fine: the primary wants AUTH, which comes next, or this user may
                 // not PING.
                 let passes = code.is_denial() || code == RemoteError::NotPermitted;
-                // The source of a fetch has no primary, and may refuse to serve stale data.
+                // A candidate may fetch the log from a member that has no primary. That member may
+                // refuse PING because its data is stale, which must not end the fetch.
                 let is_stale_source = code == RemoteError::PrimaryDown
                     && self.config.ticket.is_some_and(|ticket| ticket.is_fetch);
                 if is_error && !is_stale_source && !passes {
@@ -336,7 +338,8 @@ impl Handshake {
                     self.command(Command::Hello, &["HELLO", "2"]);
                 } else if name == VERSION && line == b"+OK" {
                     self.primary.dialect = Some(Dialect::Valkey);
-                    // Only a caller that knows about releases has a use for the answer.
+                    // HELLO tells Valkey's release. Only a replica that offers `redis_dialects`
+                    // uses that.
                     if self.config.offers.redis_dialects {
                         self.command(Command::Hello, &["HELLO", "2"]);
                     }
@@ -416,6 +419,7 @@ impl Handshake {
         }
     }
 
+    /// Queues the PSYNC, or the SYNC of Valkey's RDB channel.
     fn ask(&mut self) {
         let (replid, next) = match self.config.ask {
             SyncRequest::DualChannel => return self.command(Command::Psync, &["SYNC"]),
@@ -444,7 +448,7 @@ impl Handshake {
         if matches!(code, NoPrimaryLink | Loading | PrimaryDown | Busy | TryAgain) {
             return Err(HandshakeError::TryLater(text));
         }
-        // SYNC would be denied as well.
+        // Fall back to SYNC, unless it would be denied too, or cannot replace this request.
         let is_main = matches!(self.config.ask, SyncRequest::Fresh | SyncRequest::Continue { .. });
         if code.is_denial() || !is_main || self.config.ticket.is_some() {
             return Err(HandshakeError::Refused(text));

@@ -55,6 +55,7 @@ pub struct Progress(u16);
 impl Progress {
     pub const COMPLETE: Progress = Progress(10_000);
 
+    /// Returns the progress after `done` of `total` keys. It is 0 if `total` is 0.
     pub fn of(done: u64, total: u64) -> Progress {
         let scaled = u128::from(done.min(total)) * u128::from(Progress::COMPLETE.0);
         Progress(scaled.checked_div(total.into()).unwrap_or(0) as u16)

@@ -6,7 +6,8 @@ use ringfort_store::rdb::crc64;
 use super::frame::{END_BYTES, End, FrameKind, HEADER_BYTES, Header};
 use super::{Progress, ResumePoint, Token};
 
-/// The replica confirms its position after this many bytes. It is far less than a sender's window.
+/// The replica confirms its position after this many bytes. The primary stops sending once its
+/// window is full of unconfirmed bytes, so this is far less than a window.
 const CONFIRMATION_BYTES: u64 = 256 << 10;
 
 /// A piece of the stream's contents.
@@ -40,6 +41,7 @@ enum State {
     PlainLog,
 }
 
+/// The replica's state of one interleaved sync, which outlives its connections.
 pub struct Receiver {
     token: Token,
     state: State,
@@ -158,6 +160,7 @@ impl Receiver {
         self.position
     }
 
+    /// Returns the point from which a new connection must continue.
     pub fn resume_point(&self) -> ResumePoint {
         ResumePoint { token: self.token, position: self.position }
     }

@@ -44,6 +44,7 @@ pub struct PositionError {
     last: u64,
 }
 
+/// The primary's state of one interleaved sync, which outlives its connections.
 pub struct Sender {
     log: Reader,
     log_checksum: u64,
@@ -56,7 +57,7 @@ pub struct Sender {
     next_frame: Option<u32>,
     /// The bytes that the part with priority has sent since the other's last frame.
     lead_bytes: usize,
-    /// The size of that frame.
+    /// The size of the last frame of the part without priority.
     yielded_bytes: usize,
     /// The sent bytes from position `confirmed` to position `sent`.
     unconfirmed: VecDeque<Bytes>,

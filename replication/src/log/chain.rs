@@ -71,7 +71,8 @@ struct ReadableEnd {
 
 impl ReadableEnd {
     fn get(&self) -> u64 {
-        // In this order: a chain is closed before the next one moves the end.
+        // A later chain moves the same committed end, which this chain's readers must not follow. A
+        // chain is closed before the next one moves it, so load the end first.
         let committed = self.committed.get();
         match self.closed_at.load(Ordering::Acquire) {
             u64::MAX => committed,

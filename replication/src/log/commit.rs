@@ -2,7 +2,7 @@
 //!
 //! An append normally finds the end at the start of its range. If an earlier one is still copying,
 //! or has been preempted, it **defers** its range: the earlier one commits both. So no append waits
-//! for another. Only a caller that needs to read all finished appends does.
+//! for another. Only a caller that needs to read all finished appends waits.
 //!
 //! This file is compiled twice: with std's primitives for production, and with loom's in `model`.
 
@@ -16,7 +16,8 @@ use super::sync::{AtomicU64, Condvar, Mutex, MutexGuard, Ordering, SPINS_MAX, fe
 #[repr(align(128))]
 pub(super) struct CommittedEnd {
     offset: AtomicU64,
-    /// The highest end of a range that has been deferred. It changes only under the next lock.
+    /// The highest end of a range that has been deferred. It changes only under the lock of
+    /// `deferred`.
     deferred_end: AtomicU64,
     /// The end of each deferred range, by its start.
     deferred: Mutex<BTreeMap<u64, u64>>,
@@ -67,8 +68,8 @@ impl CommittedEnd {
             return self.defer(range);
         }
         self.offset.store(range.end, Ordering::Release);
-        // A deferring append stores `deferred_end`, fences and loads the end. So at least one of the
-        // two sees the other's store.
+        // A deferring append stores `deferred_end`, fences and loads the end. So at least one of
+        // the two sees the other's store.
         fence(Ordering::SeqCst);
         if self.deferred_end.load(Ordering::Relaxed) > range.end {
             self.advance(&mut self.lock());

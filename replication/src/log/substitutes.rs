@@ -29,6 +29,7 @@ impl Substitutes {
         self.lock().push_back(substitute);
     }
 
+    /// Returns the total size of the queued commands.
     #[inline]
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)

@@ -11,7 +11,7 @@ use crate::identity::{PsyncRequest, Replid};
 /// Replicas that announce at least this version can read the RDB format of Valkey 9.
 const READS_FIELD_TIMES: [u8; 3] = [9, 0, 0];
 
-/// What the sender of a PSYNC is to [synchronous replication](crate::synchronous).
+/// The role of a PSYNC's sender in [synchronous replication](crate::synchronous).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
     /// It needs no ticket, or cannot obtain one.
@@ -25,6 +25,7 @@ pub enum Requester {
     Candidate,
 }
 
+/// How a node handles a PSYNC or SYNC that it does not refuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Serve,

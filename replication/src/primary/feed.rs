@@ -78,7 +78,8 @@ enum Phase {
     AwaitingAck,
     /// The main one of two connections waits for the other's snapshot point.
     AwaitingLog,
-    /// It sends the log, which the replica buffers until it has loaded the snapshot.
+    /// The main connection sends the log, which the replica buffers until it has loaded the
+    /// snapshot.
     Buffered,
     /// A [`Transfer`](super::Transfer) supplies the output.
     Interleaved,
@@ -93,6 +94,7 @@ enum AfterSnapshot {
     Close,
 }
 
+/// A step of a full sync that the connection's owner must act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeedAction {
     /// The RDB is sent, and the stream starts with the first acknowledgement.
@@ -103,6 +105,7 @@ pub enum FeedAction {
     Close,
 }
 
+/// The result of [`Feed::tick`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimerAction {
     SendNewline,
@@ -119,6 +122,7 @@ pub struct Activity {
     pub stalled_since_ms: Option<u64>,
 }
 
+/// The primary's state of one replica's connection.
 #[derive(Default)]
 pub struct Feed {
     phase: Phase,
@@ -144,11 +148,13 @@ impl Feed {
         self.active_ms = now_ms;
     }
 
+    /// Makes the replica wait for the snapshot of a full sync.
     pub fn await_snapshot(&mut self) {
         self.phase = Phase::AwaitingSnapshot;
     }
 
-    /// Makes this the main one of two connections.
+    /// Makes this the main connection of a sync over two connections. It waits for the snapshot
+    /// point of the other.
     pub fn await_log(&mut self) {
         self.phase = Phase::AwaitingLog;
     }
@@ -207,7 +213,8 @@ impl Feed {
     fn queue(&mut self, pieces: impl IntoIterator<Item = Bytes>) {
         for mut piece in pieces {
             self.payload_bytes += piece.len();
-            // A replica shows progress only by completed sends, so a large value must take many.
+            // Only a completed send shows that the replica is alive. One send of a large value
+            // could outlast the timeout, so the value is split.
             while piece.len() > SEND_BYTES_MAX {
                 self.payload.push_back(piece.split_to(SEND_BYTES_MAX));
             }
@@ -282,6 +289,8 @@ impl Feed {
         std::mem::take(&mut self.sending_payload_bytes)
     }
 
+    /// Returns whether a waiting replica needs a keepalive, or the replica has made no progress for
+    /// `timeout_ms`.
     pub fn tick(
         &mut self,
         activity: Activity,
@@ -314,6 +323,7 @@ impl Feed {
         }
     }
 
+    /// Returns whether [`Feed::poll_send`] continues with the log once the payload is sent.
     pub fn sends_log(&self) -> bool {
         matches!(self.phase, Phase::Buffered | Phase::Online)
     }

@@ -32,6 +32,7 @@ pub enum Framing {
     Interleaved,
 }
 
+/// The connections that a full sync uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncKind {
     /// The RDB travels on the connection that has asked.

@@ -1,7 +1,7 @@
 //! The state machine of one interleaved sync on the primary, across its connections.
 //!
-//! Without a connection a transfer is *suspended*: the snapshot pauses for lack of credit, and the
-//! log grows. Inputs from a connection that the replica has left are ignored.
+//! Without a connection a transfer is *suspended*: the snapshot pauses because none of its chunks
+//! are sent, and the log grows. Inputs from a connection that the replica has left are ignored.
 
 use crate::interleaved::{Outgoing, PositionError, Priority, Progress, Sender};
 use crate::log::Reader;
@@ -22,6 +22,7 @@ pub struct OutputLimit {
     pub soft_ms: u64,
 }
 
+/// Why the primary gives up an interleaved sync, for the server log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CancelReason {
     #[error("it has reached the output buffer limit")]
@@ -32,7 +33,7 @@ pub enum CancelReason {
     SnapshotDue,
 }
 
-/// `C` identifies a connection.
+/// One interleaved sync on the primary. `C` identifies a connection.
 pub struct Transfer<C> {
     /// `None` once the transfer has finished or was cancelled.
     sender: Option<Sender>,
@@ -42,7 +43,8 @@ pub struct Transfer<C> {
     is_snapshot_queued: bool,
     /// The replica has resumed, and has confirmed nothing new since.
     is_resumed_in_vain: bool,
-    /// Since when the soft output limit is exceeded. A connection's own timer restarts at a resume.
+    /// Since when the soft output limit is exceeded. A replica could evade the connection's own
+    /// timer by resuming, so the transfer has one too.
     over_soft_limit_ms: Option<u64>,
 }
 
@@ -109,8 +111,8 @@ impl<C: Copy + PartialEq> Transfer<C> {
         Ok(position - before)
     }
 
-    /// Ends the transfer, because the replica has loaded it. Returns `None` if that cannot be true
-    /// yet.
+    /// Ends the transfer, because the replica has loaded it. Returns `None` if the last frame has
+    /// not been sent, or if the replica has left `connection`.
     pub fn handle_ack(&mut self, connection: C) -> Option<Sender> {
         self.sender.take_if(|sender| self.connection == Some(connection) && sender.has_ended())
     }
@@ -170,12 +172,14 @@ impl<C: Copy + PartialEq> Transfer<C> {
     }
 
     /// Returns whether a timeout of the connection only suspends the transfer. A broken network
-    /// often shows in no other way. But a replica that keeps resuming without reading would hold
-    /// the snapshot forever.
+    /// often shows only as a timeout, so normally it does. But a replica that keeps resuming
+    /// without reading would hold the snapshot forever, so it must have confirmed new bytes since
+    /// it last resumed.
     pub fn survives_timeout(&self) -> bool {
         !self.is_resumed_in_vain
     }
 
+    /// Returns whether the transfer has neither finished nor been cancelled.
     pub fn is_live(&self) -> bool {
         self.sender.is_some()
     }

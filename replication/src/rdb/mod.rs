@@ -1,4 +1,4 @@
-//! RDB files and streams: the framing around the entries that `core::rdb` encodes.
+//! RDB files and streams: the framing around the entries that `ringfort_store::rdb` encodes.
 //!
 //! An RDB consists of the magic and version, auxiliary fields, each database's number, size and
 //! entries, an end marker and a checksum. This module has no IO, and does not iterate over the key

@@ -1,4 +1,4 @@
-//! Writes the framing of an RDB. `core::rdb::entry` writes the entries.
+//! Writes the framing of an RDB. `ringfort_store::rdb` writes the entries.
 //!
 //! All functions append to the caller's buffer. The caller computes the checksum over the bytes
 //! that it sends, in order.

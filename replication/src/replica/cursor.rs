@@ -8,6 +8,7 @@
 /// to this capacity.
 const CAPACITY_BYTES_MAX: usize = 4 << 20;
 
+/// The positions of one link: how far its commands have started, and how far they are logged.
 #[derive(Debug, Default)]
 pub struct StreamCursor {
     /// The bytes from `logged` to `started`.
@@ -39,11 +40,13 @@ impl StreamCursor {
         }
     }
 
+    /// Handles REPLCONF GETACK. The acknowledgement is due once the current input is logged.
     pub fn handle_getack(&mut self) {
         self.has_getack = true;
     }
 
-    /// Takes back the last command, or its transaction.
+    /// Handles a failure of the last command. Neither it nor its transaction is logged or
+    /// acknowledged.
     pub fn handle_failure(&mut self) {
         self.whole = self.whole_before_last;
     }

@@ -28,6 +28,7 @@ const PARTIAL_WRITE_MEMORY_MS: u64 = 3_600_000;
 /// The pause between two requests for the replication ID of a refused primary.
 const POLL_MS: u64 = 5000;
 
+/// The state of the link to the primary, as ROLE reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
     Connect,
@@ -75,7 +76,8 @@ pub struct LinkRequest {
     pub asks_takeover: bool,
 }
 
-/// An `attempt` identifies the result of an action. A result that comes too late is ignored.
+/// An action for the node. The node passes `attempt` back with the result, so that the result of an
+/// abandoned attempt is ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowerAction {
     /// Connect to the primary, then call [`Follower::handle_connected`] or
@@ -138,6 +140,7 @@ struct PartialWrite {
     pause_ms: u64,
 }
 
+/// Decides when a replica connects to its primary, and what becomes of an interrupted full sync.
 #[derive(Debug, Default)]
 pub struct Follower {
     report: LinkReport,
@@ -205,7 +208,8 @@ impl Follower {
         Some(LinkRequest {
             resumes: self.sync.is_some(),
             wants_snapshot,
-            // The log that completes such a snapshot may fail too, and the old data would be gone.
+            // A snapshot that omits keys needs the log to complete it. A command in that log may
+            // fail again, after the old data is gone. So a forced resync needs all keys.
             accepts_omissions: self.accepts_omissions && !wants_snapshot,
             asks_takeover: self.asks_takeover,
         })
@@ -286,7 +290,8 @@ impl Follower {
                 }
             }
             Some(sync) if !sync.is_installing => {
-                // The parser may be waiting for bytes that a corrupt length has announced.
+                // A corrupt length makes the parser wait for bytes that never come, which looks
+                // like a lost link. So this counts as a fault.
                 if sync.is_parsed {
                     self.retry = Retry::AfterFault;
                 }

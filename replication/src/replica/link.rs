@@ -18,11 +18,13 @@ pub enum LinkPhase<H> {
 }
 
 impl<H> LinkPhase<H> {
+    /// Returns whether the input belongs to a full sync that is being received.
     pub fn feeds_sync(&self) -> bool {
         matches!(self, LinkPhase::Snapshot | LinkPhase::Interleaved | LinkPhase::Buffering)
     }
 }
 
+/// The state of a connection, for [`LinkTimer::tick`].
 #[derive(Clone, Copy, Debug)]
 pub struct LinkFacts {
     /// False for the second connection, which receives only the RDB.
@@ -37,6 +39,7 @@ pub struct LinkFacts {
     pub is_stalled: bool,
 }
 
+/// What the replica sends so that its primary does not time out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keepalive {
     Newline,
@@ -45,6 +48,7 @@ pub enum Keepalive {
     Ack,
 }
 
+/// When the replica last sent a keepalive on a connection, and last heard from the primary.
 #[derive(Debug)]
 pub struct LinkTimer {
     sent_ms: u64,
@@ -81,6 +85,7 @@ impl LinkTimer {
             self.heard_ms = now_ms;
         }
         // A primary counts a replica as good if any line has arrived lately, whatever its offset.
+        // So a stalled replica sends none.
         if now_ms.saturating_sub(self.sent_ms) < KEEPALIVE_MS || link.is_stalled {
             return None;
         }
@@ -98,6 +103,7 @@ impl LinkTimer {
         }
     }
 
+    /// Returns whether the primary has been silent for longer than `timeout_ms`.
     pub fn has_expired(&self, timeout_ms: u64, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.heard_ms) > timeout_ms
     }

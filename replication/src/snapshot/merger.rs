@@ -4,6 +4,9 @@
 //!
 //! A chunk costs at most 1.6 µs for the checksum, because chunks are references and the workers
 //! have computed their checksums. The same references go to all sinks.
+//!
+//! A worker's *credit* is the number of bytes that it may still produce. Without that limit, a slow
+//! sink would make the chunks pile up in memory.
 
 use std::collections::VecDeque;
 
@@ -38,7 +41,7 @@ pub struct SnapshotOutput {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SinkKind {
-    /// It is dropped if it stalls while others wait.
+    /// A stalled replica would hold up the other sinks, so it is dropped if they wait for it.
     Replica,
     File,
 }
@@ -82,6 +85,7 @@ struct Debt {
     bytes: usize,
 }
 
+/// The state of one snapshot's RDB, and of each sink that receives it.
 #[derive(Default)]
 pub struct Merger {
     sinks: Vec<Sink>,
@@ -139,6 +143,7 @@ impl Merger {
         self.send(vec![bytes.into()], None);
     }
 
+    /// Writes a worker's chunk, or queues it while another worker's entry is incomplete.
     pub fn handle_chunk(&mut self, chunk: Chunk) {
         self.waiting.push_back(chunk);
         self.write_waiting();
@@ -156,12 +161,14 @@ impl Merger {
         }
     }
 
+    /// Handles `bytes` more that `sink` has sent or stored, which may return credit to the workers.
     pub fn handle_sent(&mut self, sink: usize, bytes: usize, now_ms: u64) {
         self.sinks[sink].sent_bytes += bytes as u64;
         self.sinks[sink].active_ms = now_ms;
         self.return_credit();
     }
 
+    /// Stops sending to `sink`, and stops waiting for it.
     pub fn handle_failed(&mut self, sink: usize) {
         if std::mem::replace(&mut self.sinks[sink].has_failed, true) {
             return;
@@ -209,7 +216,8 @@ impl Merger {
         self.sinks.iter().filter(|sink| !sink.has_failed)
     }
 
-    /// Writes the waiting chunks that do not interrupt an entry. Without a sink, that is all.
+    /// Writes the waiting chunks that do not interrupt an entry. Once no sink is left, the order
+    /// does not matter, and all are written.
     fn write_waiting(&mut self) {
         let is_wanted = self.live_sinks().next().is_some();
         let can_go = |open: Option<usize>, chunk: &Chunk| {

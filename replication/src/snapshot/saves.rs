@@ -10,6 +10,7 @@ pub struct SavePoint {
     pub changes: i64,
 }
 
+/// The state and statistics of saves, for INFO and LASTSAVE.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SaveReport {
     /// When the running SAVE or BGSAVE started, in monotonic milliseconds.
@@ -28,6 +29,7 @@ pub struct SaveReport {
     pub saved_changes: u64,
 }
 
+/// Decides when a BGSAVE is due. The caller runs it, and reports its start and end.
 #[derive(Debug)]
 pub struct Saves {
     report: SaveReport,
@@ -50,6 +52,7 @@ impl Saves {
         self.is_scheduled = true;
     }
 
+    /// Returns whether a BGSAVE was scheduled since the last call.
     pub fn take_scheduled(&mut self) -> bool {
         std::mem::take(&mut self.is_scheduled)
     }

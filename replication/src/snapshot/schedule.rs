@@ -1,7 +1,8 @@
 //! The exclusive right to take a snapshot, and the cancellation of the running one.
 //!
-//! A cancelled snapshot keeps the right until the workers have finished their scan, because all
-//! entries must have the same mark at the next snapshot point. The methods that may cancel return
+//! A snapshot tells from a flag in each entry whether it has scanned that entry. After a partial
+//! scan the flags would differ, and the next snapshot would miss entries. So a cancelled snapshot
+//! keeps the right until the workers have finished their scan. The methods that may cancel return
 //! whether they did; the caller must then tell the workers.
 
 /// The requester of a snapshot.
@@ -16,13 +17,14 @@ pub enum Owner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cancellation {
-    /// In favour of another operation, or because nobody wants the result.
+    /// In favour of another operation, or because the result is no longer needed.
     Preempted,
     Failed,
     /// A failure to which `stop-writes-on-bgsave-error` does not apply.
     FailedWithoutStop,
 }
 
+/// Allows one snapshot at a time, and records why it was cancelled.
 #[derive(Debug, Default)]
 pub struct Schedule {
     /// `None` while no snapshot runs.
@@ -47,6 +49,7 @@ impl Schedule {
         self.owner = None;
     }
 
+    /// Cancels the running snapshot without counting that as a failure.
     pub fn cancel(&mut self) -> bool {
         self.cancel_as(Cancellation::Preempted)
     }
@@ -105,6 +108,7 @@ impl Schedule {
         self.cancellation == Some(Cancellation::Preempted)
     }
 
+    /// Returns whether the snapshot failed in a way that must not stop writes.
     pub fn lets_writes_continue(&self) -> bool {
         self.cancellation == Some(Cancellation::FailedWithoutStop)
     }

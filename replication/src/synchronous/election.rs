@@ -29,6 +29,7 @@ const FETCH_CHECK_MS: u64 = 5;
 const SOURCE_CHECK_MS: u64 = 250;
 const SOURCE_TIMEOUT_MS: u64 = 2000;
 
+/// The state of a node that was told to be the primary, and has not been elected yet.
 #[derive(Debug)]
 pub(super) struct Election {
     fresh_until_ms: u64,
@@ -61,6 +62,7 @@ impl Election {
         }
     }
 
+    /// Handles an order to be the primary, which makes the nomination fresh and ends any pause.
     pub fn nominate(&mut self, now_ms: u64) {
         self.fresh_until_ms = now_ms + FRESH_MS;
         if let Phase::Resting { until_ms } = &mut self.phase {
@@ -168,8 +170,8 @@ impl Round {
         self.reports.values().any(|(_, report)| report.has_primary())
     }
 
-    /// Returns when no former primary can serve reads any more. One that has promised has stepped
-    /// down (rule 20).
+    /// Returns when no former primary can serve reads any more. A holder that has promised the new
+    /// term has stepped down, so its lease is not waited for (rule 20).
     fn leases_end_ms(&self, own: &Report, membership: &Membership, now_ms: u64) -> u64 {
         let has_promised = |id| id == own.id || self.reports.contains_key(&id);
         let is_void = |holder: Option<MemberId>| {

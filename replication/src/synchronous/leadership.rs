@@ -76,6 +76,7 @@ struct Link {
 enum Progress {
     /// The replica needs a record to become complete (rule 15).
     NeedsRecord,
+    /// The replica has yet to reach `goal`, which was the log's end at `since_ms`.
     Chasing {
         goal: u64,
         since_ms: u64,
@@ -91,6 +92,7 @@ pub struct MemberReport {
     pub is_connected: Option<bool>,
 }
 
+/// Why a member cannot be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForgetError {
     #[error("this node is not a primary with a quorum")]
@@ -167,6 +169,7 @@ impl Leadership {
         self.commit
     }
 
+    /// Returns whether the term's first record has been appended.
     pub fn has_begun(&self) -> bool {
         self.begun_at.is_some()
     }
@@ -201,6 +204,7 @@ impl Leadership {
         &self.address
     }
 
+    /// Returns the member set that consists of this primary alone.
     pub fn solitary(&self) -> MemberSet {
         MemberSet::solitary(Member { id: self.id, address: self.address.clone() })
     }
@@ -293,7 +297,9 @@ impl Leadership {
 
     /// Returns the time until which no other primary can be elected (rule 19).
     pub fn lease_until_ms(&self) -> u64 {
-        // A candidate takes a lease of an unknown holder to be void once all members have promised.
+        // A candidate does not wait for a lease of an unknown holder once all members have
+        // promised. A primary that is not a member would miss that election, so it must not rely on
+        // its lease.
         if self.membership.is_in_each_set(self.id) { self.answered_until_ms() } else { 0 }
     }
 
@@ -305,7 +311,8 @@ impl Leadership {
         })
     }
 
-    /// Returns whether this commits the latest change of the membership.
+    /// Raises the commit offset to what a quorum has acknowledged. Returns whether this commits the
+    /// latest change of the membership.
     fn advance_commit(&mut self) -> bool {
         let before = self.commit;
         let acknowledged = |id| match id == self.id {
@@ -314,7 +321,9 @@ impl Leadership {
             false => self.peers.get(&id).map_or(0, |peer| peer.acknowledged),
         };
         let committed = self.membership.committed(acknowledged);
-        // A replica without the term's first record has an older log term (rule 13).
+        // A replica without the term's first record has an older log term, so its log could lose an
+        // election to one that lacks these writes. Nothing is committed before that record (rule
+        // 13).
         if self.begun_at.is_some_and(|begun_at| committed >= begun_at) {
             self.commit = self.commit.max(committed);
         }
@@ -330,7 +339,8 @@ impl Leadership {
         self.is_changing = self.begun_at.is_none() || record.membership != self.membership;
         self.serial = record.serial;
         self.membership = record.membership.clone();
-        // A solitary primary has committed all offsets in advance.
+        // The commit offset of a primary that is the only member is `u64::MAX`. With more members,
+        // later writes must wait for them, so it is lowered.
         if !self.membership.is_only(self.id) {
             self.commit = self.commit.min(offset);
         }
@@ -349,6 +359,7 @@ impl Leadership {
         self.advance_commit();
     }
 
+    /// Marks a disconnected member for removal. Fails unless more than `k` members would remain.
     pub fn forget(&mut self, id: MemberId, k: usize) -> Result<(), ForgetError> {
         if !self.is_established() || !self.has_quorum(0) {
             return Err(ForgetError::NoQuorum);
@@ -431,7 +442,8 @@ impl Leadership {
             !peer.is_responsive() && self.peers.values().any(is_heir)
         };
         let is_wanted = |(id, peer): &(&MemberId, &Peer)| match self.membership.contains(**id) {
-            // A wiped primary finds its own former ID at its address.
+            // A primary that has lost its files has a new ID. The member at its own address is its
+            // former self, which will never return.
             true if !peer.is_responsive() && peer.address == self.address => false,
             true => !peer.is_forgotten && !is_replaced(peer),
             false => is_ready(peer),

@@ -59,6 +59,7 @@ impl Words for Address {
     }
 }
 
+/// A node of a synchronous shard, and its last known address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: MemberId,
@@ -155,6 +156,7 @@ impl Membership {
         self.members().any(|member| member.id == id)
     }
 
+    /// Returns whether `id` is in the current set and, during a change, in the next one too.
     pub fn is_in_each_set(&self, id: MemberId) -> bool {
         self.sets().all(|set| set.count(|other| other == id) > 0)
     }
@@ -179,6 +181,7 @@ impl Membership {
         self.sets().map(|set| set.committed(&acknowledged)).min().unwrap_or(0)
     }
 
+    /// Returns whether each set has more than its `k` members for which `is_present` holds.
     pub fn is_commit_quorum(&self, is_present: impl Fn(MemberId) -> bool) -> bool {
         self.sets().all(|set| set.count(&is_present) > set.k)
     }

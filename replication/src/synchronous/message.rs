@@ -10,6 +10,7 @@ use super::term::{MemberId, ShardId, Term};
 use super::words::{Input, Words, fields_in_order, read_added, write_word};
 use crate::identity::Replid;
 
+/// A request from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub from: MemberId,
@@ -20,6 +21,7 @@ pub struct Request {
 
 fields_in_order!(Request: from, shard, ask);
 
+/// What a [`Request`] asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     /// Asks for a [`Report`], without any effect.
@@ -33,6 +35,7 @@ pub enum Ask {
     Join(JoinRequest),
 }
 
+/// An elected primary's periodic message to each member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     pub term: Term,
@@ -44,6 +47,7 @@ pub struct Heartbeat {
 
 fields_in_order!(Heartbeat: term, address, is_available);
 
+/// A replica's request to follow the receiver's term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
     pub term: Term,
@@ -79,6 +83,7 @@ impl Words for Ask {
     }
 }
 
+/// The answer to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// Answers a status request. It is a promise if its term is the requested one.

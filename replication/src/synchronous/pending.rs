@@ -13,6 +13,7 @@ use crate::log::Log;
 /// the worker.
 pub const INDEXED_BYTES_MAX: u64 = 4 << 20;
 
+/// The offsets that must be committed before a read is answered.
 #[derive(Debug, Default)]
 pub struct PendingWrites {
     indexed_to: u64,

@@ -14,6 +14,7 @@ const HEADER: &str = "ringfort-quorum 1";
 /// The number of dissolved shards that a node remembers.
 const DISSOLVED_MAX: usize = 16;
 
+/// What a node must remember across restarts, so that it keeps its promises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub id: MemberId,
@@ -37,8 +38,9 @@ pub struct State {
     pub dissolved: Vec<ShardId>,
 }
 
-/// The line with the proofs of a complete log. A release that knows only its first field clears the
-/// whole line when it starts, unless that field is `none`. It would not keep `synced_from` true.
+/// The line with the proofs of a complete log. An earlier release would acknowledge unsynced
+/// writes, and so make `synced_from` false. The field is therefore on this line: a release that
+/// knows only the first field clears the whole line when it starts, unless that field is `none`.
 struct SealLine {
     seal: (Replid, u64),
     synced_from: Option<(Term, u64)>,
@@ -105,6 +107,7 @@ impl State {
         )
     }
 
+    /// Parses the text that [`State::to_file`] has produced.
     pub fn from_file(text: &str) -> Result<State, StateError> {
         fn field<T: Words>(line: Option<&str>, name: &'static str) -> Result<T, StateError> {
             let value = line.and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -3,15 +3,15 @@
 //!
 //! ```text
 //! nodes: count | key (16 bytes, as a string) node (a string) ...
-//! length | last id | [first id | greatest deleted id | entries added]                 since type 19
-//! groups: count | name | last delivered id | [entries read] ...                       since type 19
+//! length | last id | [first id | greatest deleted id | entries added]                 since type
+//! 19 groups: count | name | last delivered id | [entries read] ...                       since
+//! type 19
 //!     pending: count | id (16 bytes) delivery time (8 bytes) deliveries ...
 //!     consumers: count | name | seen time | [active time] | pending: count | id ...   since type 21
 //!     released by XNACK: count | id (16 bytes) ...                                    since type 27
-//! deduplication limits: seconds | messages                                            since type 26
-//! producers: count | name | messages: count | name | id ...
-//! messages tracked in total | duplicates detected
-//! ```
+//! deduplication limits: seconds | messages                                            since type
+//! 26 producers: count | name | messages: count | name | id ... messages tracked in total |
+//! duplicates detected ```
 //!
 //! IDs are two lengths unless marked as 16 bytes. Times are little-endian milliseconds.
 //!
@@ -60,6 +60,7 @@ pub(super) struct StreamDecoder {
     nodes: Repeat,
     /// The highest ID in the nodes that were discarded, if there were any.
     discarded_to: Option<StreamId>,
+    /// Set once the length, the last ID and the counters have been read.
     counters: Option<()>,
     groups: Repeat,
     group: Option<GroupDecoder>,
@@ -140,7 +141,7 @@ fn parse_counters(
         return Err(Input::malformed(at, "stream has entries after its last ID"));
     }
     if type_byte >= type_byte::STREAM_2 {
-        // The first id follows from the entries.
+        // Skip the first ID, which follows from the entries.
         parse_id(input)?;
         log.max_deleted_id = parse_id(input)?;
         log.entries_added = length::parse_plain(input)?;

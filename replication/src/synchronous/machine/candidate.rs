@@ -79,7 +79,8 @@ impl Machine {
         let is_fresh = election.is_fresh(now_ms);
         match &mut election.phase {
             Phase::Resting { until_ms } if now_ms < *until_ms => {}
-            // As the winner, it would take the shard's slots out of their cluster.
+            // The other members are in another cluster or shard. If this node won, it would take
+            // their slots away from there, so it does not stand for election.
             Phase::Resting { .. } if facts.is_alone_in_cluster_shard && has_other_members => {
                 let reason = "the other members are not in this node's cluster shard; restore its \
                               cluster config file if that was lost, or else delete its files and \

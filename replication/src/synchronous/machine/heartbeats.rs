@@ -71,7 +71,8 @@ impl Machine {
     }
 
     /// Returns whether this node should replicate from the sender of `request` without an order. In
-    /// a cluster, the order always comes. One that was given in the sender's term stands.
+    /// a cluster it never does, because the cluster orders that itself. Nor does a heartbeat
+    /// override an order that was given in the sender's term.
     pub fn should_follow(&self, request: &Request, facts: &Facts) -> bool {
         let Ask::Heartbeat(Heartbeat { term, address, is_available }) = &request.ask else {
             return false;
@@ -137,8 +138,8 @@ impl Machine {
         }
     }
 
-    /// If this node must look failed to sentinels, returns the time up to which their connections
-    /// were opened.
+    /// If this node must look failed to sentinels, returns a time. That applies to the sentinels
+    /// whose connections were opened up to then.
     pub fn looks_failed_until_ms(&self) -> Option<u64> {
         match &self.role {
             Role::Replica(following) => {

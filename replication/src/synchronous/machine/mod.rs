@@ -32,6 +32,7 @@ use super::term::{MemberId, Random, Term};
 /// The pause after the state file could not be written.
 const STORE_RETRY_MS: u64 = 1000;
 
+/// One node's role and stored state in synchronous replication.
 #[derive(Debug)]
 pub struct Machine {
     state: State,
@@ -100,7 +101,8 @@ impl Machine {
         let state = stored.unwrap_or_else(|| State::new(MemberId(random.next())));
         let role = match primary {
             Some(primary) => Role::Replica(Following::new(primary, false, None)),
-            // Rule 14.
+            // Another primary may have been elected meanwhile, so a restarted one must be elected
+            // again (rule 14).
             None if state.shard.is_some() => Role::Candidate(Election::new(state.log_term, 0)),
             None => Role::Asynchronous,
         };
@@ -131,6 +133,7 @@ impl Machine {
         &self.state
     }
 
+    /// Returns whether the node belongs to a synchronous shard.
     pub fn has_shard(&self) -> bool {
         self.state.shard.is_some()
     }
@@ -167,7 +170,8 @@ impl Machine {
         if !matches!(self.status(), Status::Off | Status::Replica) {
             self.actions.push_back(Action::Freeze);
         }
-        // A node that has loaded its data repeats the order that it got meanwhile.
+        // After loading its data, a node repeats the order that it got meanwhile. The repeated
+        // order must not revoke `may_leave`.
         let may_leave = may_leave
             || matches!(&self.role, Role::Replica(following) if following.may_leave_for(&primary));
         let ordered_in = self.has_joined.then_some(self.state.term);
@@ -215,10 +219,12 @@ impl Machine {
         !self.has_shard() && self.facts.k == 0 && self.is_stored()
     }
 
+    /// Returns whether the state file has the current state.
     pub fn is_stored(&self) -> bool {
         self.state == self.stored
     }
 
+    /// Handles a successful [`Action::Store`] of `state`.
     pub fn handle_stored(&mut self, state: State) {
         self.stored = state;
         self.store_failure = None;
@@ -230,7 +236,8 @@ impl Machine {
         self.actions.retain(|action| matches!(action, Action::Resume | Action::Release));
         if matches!(self.role, Role::Candidate(_)) {
             self.rest(reason.clone(), now_ms);
-            // No other node has heard of the new term. Joining a primary with it would depose that.
+            // Joining a primary with a higher term would depose that primary. No other node has
+            // heard of the term that could not be stored, so it is withdrawn.
             if self.state.shard == self.stored.shard && self.state.term.was_begun_by(self.state.id)
             {
                 self.state.term = self.stored.term;

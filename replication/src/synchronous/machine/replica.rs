@@ -58,7 +58,8 @@ impl Machine {
             address,
             primary: following.primary.clone(),
             asks_takeover,
-            // A new primary would take a node that moves to its shard for one of its own replicas.
+            // An empty primary that is sent a membership concludes that it has lost that shard's
+            // data. A node that is moving to another shard must therefore send none.
             membership: if following.may_leave { None } else { self.state.membership.clone() },
         })))
     }
@@ -83,7 +84,8 @@ impl Machine {
                 self.state.term = term;
                 self.is_blank = false;
                 self.has_joined = true;
-                // The AOF does not record the position of an incomplete log.
+                // The AOF does not record the position of an incomplete log, so it could not prove
+                // completeness after a crash.
                 if !self.is_complete {
                     self.state.synced_from = None;
                 }

@@ -156,7 +156,8 @@ impl Machine {
         if !self.is_blank || !has_commits || !matches!(self.role, Role::Leader(_)) {
             return;
         }
-        // The node has lost its cluster identity too, and only has the former primary's address.
+        // A node that has lost its cluster identity too only has the former primary's address. It
+        // is not part of that cluster shard, so it must not take over.
         if facts.is_alone_in_cluster_shard {
             return;
         }

@@ -10,7 +10,8 @@ impl Machine {
     /// Handles the summary in the last checkpoint of the AOF, before [`Machine::handle_loaded`].
     /// The log must have been started at the checkpoint's offset.
     pub fn handle_recovered(&mut self, summary: LogSummary, facts: &Facts) {
-        // The stored membership may have more members than the AOF, and they may have a primary.
+        // The stored membership may have more members than the AOF's, and they may have elected a
+        // primary. So a summary in which this node commits alone is not trusted.
         if Some(summary.shard) != self.state.shard
             || self.state.is_solitary()
             || !summary.membership.needs_replicas()
@@ -96,7 +97,8 @@ impl Machine {
             && (facts.synced.is_some() || !is_needed)
         {
             self.state.synced_from = Some((self.state.log_term, facts.offset));
-            // Acknowledgements may have passed that offset since it was read.
+            // The node may have acknowledged more since `facts` were read. A crash must not lose
+            // that, so the AOF is synced first.
             self.actions.push_back(Action::SyncLog);
         }
         self.handle_synced(facts.synced);

@@ -1,7 +1,8 @@
 //! The machine's inputs around a full sync (rule 12).
 //!
-//! A node is incomplete while it replaces its data. It must not depend on the sender to become
-//! complete again: if that crashed meanwhile, one failure would cost two votes.
+//! A node is incomplete while it replaces its data. If only a later record from the sender could
+//! make it complete again, a crash of the sender would cost two votes. So the snapshot carries a
+//! summary of the log, which can make the node complete by itself.
 
 use super::Machine;
 use crate::synchronous::message::LogSummary;

@@ -28,6 +28,7 @@ impl Machine {
         }
     }
 
+    /// Returns which commands on the dataset the node may run now.
     pub fn service(&self) -> Service {
         match (self.status(), &self.role) {
             (Status::Off | Status::Replica | Status::Ok | Status::Forced, _) => Service::Everything,
@@ -55,6 +56,7 @@ impl Machine {
         self.has_shard()
     }
 
+    /// Returns whether the node has everything that it acknowledged, and so may vote (rule 15).
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
@@ -93,6 +95,7 @@ impl Machine {
         }
     }
 
+    /// Returns the members of the node's shard, for INFO.
     pub fn members(&self) -> Vec<MemberReport> {
         let is_connected = |id| match &self.role {
             Role::Leader(leadership) => Some(leadership.is_connected(id)),
