@@ -81,12 +81,19 @@ enum Step {
 }
 
 impl Planner {
-    /// Starts a plan with this many `shares`, at a point where the stream has selected `database`
-    /// of the node's `databases`.
-    pub fn new(shares: usize, database: usize, databases: usize) -> Planner {
-        let shares = (0..shares).map(|_| Vec::new()).collect();
+    /// Starts a plan with this many `partitions`, at a point where the stream has selected
+    /// `database` of the node's `databases`.
+    pub fn new(partitions: usize, database: usize, databases: usize) -> Planner {
+        let partitions = (0..partitions).map(|_| Vec::new()).collect();
         let stripes = NumberSet::default();
-        let plan = Plan { shares, stripes, bytes: 0, commands: 0, database, has_own_share: false };
+        let plan = Plan {
+            shares: partitions,
+            stripes,
+            bytes: 0,
+            commands: 0,
+            database,
+            has_own_share: false,
+        };
         Planner { plan, databases, excluded: None, has_ended: false, unit: Vec::new() }
     }
 
@@ -169,17 +176,17 @@ impl Planner {
             return None;
         }
         // A stripe of a command that turns out not to fit is locked needlessly, which is harmless.
-        let mut share_of = |key: &[u8]| {
+        let mut partition_of = |key: &[u8]| {
             let stripe = slot_of(key).stripe();
             self.plan.stripes.insert(stripe);
             self.plan.share_of(stripe)
         };
         if let Some(at) = command.spec.only_key() {
-            return Some(Step::Write { partition: share_of(command.args.at(at)) });
+            return Some(Step::Write { partition: partition_of(command.args.at(at)) });
         }
-        let mut shares = command.keys().map(share_of);
-        let partition = shares.next()?;
-        shares.all(|other| other == partition).then_some(Step::Write { partition })
+        let mut partitions = command.keys().map(partition_of);
+        let partition = partitions.next()?;
+        partitions.all(|other| other == partition).then_some(Step::Write { partition })
     }
 
     #[inline]
@@ -242,8 +249,8 @@ mod tests {
         bytes
     }
 
-    fn plan(input: &[u8], shares: usize) -> Plan {
-        let mut planner = Planner::new(shares, 0, 2);
+    fn plan(input: &[u8], partitions: usize) -> Plan {
+        let mut planner = Planner::new(partitions, 0, 2);
         planner.extend(input);
         planner.finish()
     }
@@ -272,26 +279,29 @@ mod tests {
         #[test]
         fn each_partition_has_its_writes_in_order_however_the_input_arrives(
             writes in prop::collection::vec((0..20usize, 0..2usize, any::<bool>()), 0..100),
-            shares in 1..5usize,
+            partitions in 1..5usize,
             piece_bytes in 1..300usize,
         ) {
             let mut input = Vec::new();
-            let mut expected = vec![Vec::new(); shares];
+            let mut expected = vec![Vec::new(); partitions];
             for (number, (key, database, is_wrapped)) in writes.into_iter().enumerate() {
                 let select = format!("SELECT {database}");
                 let write = format!("SET {key} {number}");
                 let lines = ["MULTI", &select, &write, "EXEC"];
                 input.extend(encode(if is_wrapped { &lines } else { &lines[1..3] }));
-                let partition = slot_of(key.to_string().as_bytes()).stripe() % shares;
-                expected[partition].extend(encode(&[&write]).into_iter().map(|byte| (database, byte)));
+                let partition = slot_of(key.to_string().as_bytes()).stripe() % partitions;
+                let bytes = encode(&[&write]).into_iter();
+                expected[partition].extend(bytes.map(|byte| (database, byte)));
             }
-            let mut planner = Planner::new(shares, 0, 2);
+            let mut planner = Planner::new(partitions, 0, 2);
             (0..input.len()).step_by(piece_bytes).for_each(|end| planner.extend(&input[..end]));
             planner.extend(&input);
             let plan = planner.finish();
             prop_assert_eq!(plan.bytes, input.len());
             for (runs, expected) in plan.shares.iter().zip(expected) {
-                let bytes = runs.iter().flat_map(|run| run.commands.iter().map(|byte| (run.database, *byte)));
+                let bytes = runs
+                    .iter()
+                    .flat_map(|run| run.commands.iter().map(|byte| (run.database, *byte)));
                 prop_assert_eq!(bytes.collect::<Vec<_>>(), expected);
             }
         }

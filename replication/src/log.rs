@@ -200,8 +200,10 @@ impl Log {
     /// Like [`Log::append_transaction`], for a script that has chosen different commands for the
     /// replicas and the AOF. The log gets the former, and the latter become its [`Substitute`].
     pub fn append_split(&self, replicas: &[(usize, &[u8])], aof: &[(usize, &[u8])]) {
-        let recorded = self.lock().substitutes.upgrade();
-        let substitutes = if replicas == aof { None } else { recorded };
+        let mut substitutes = self.lock().substitutes.upgrade();
+        if replicas == aof {
+            substitutes = None;
+        }
         let Some(substitutes) = substitutes else {
             self.append_transaction(replicas.len(), replicas.iter().copied());
             return;

@@ -232,7 +232,8 @@ mod tests {
     proptest! {
         #[test]
         fn promise_quorums_meet_the_commit_quorums_of_each_set(membership in any_membership()) {
-            for promised in (0..1 << IDS).filter(|subset| membership.missing_promises(among(*subset)) == 0) {
+            let is_quorum = |subset: &_| membership.missing_promises(among(*subset)) == 0;
+            for promised in (0..1 << IDS).filter(is_quorum) {
                 for set in membership.sets() {
                     let others = among(!promised);
                     prop_assert!(!Membership::of(set.clone()).is_commit_quorum(others));
