@@ -5,6 +5,7 @@
 //! [`relative_ttls`].
 //! [`writer`] and [`rewrites`] are the state machines that write it.
 
+mod annotations;
 pub mod checkpoints;
 pub mod damage;
 pub mod filter;
