@@ -29,6 +29,8 @@ pub struct Backends {
     /// The most memory, as the backends count it, of the values that the proxy has fetched to
     /// compute commands such as SUNION.
     pub fetch_bytes_max: usize,
+    /// Whether the operator guarantees that scripts and functions use only their declared keys.
+    pub trusts_scripts: bool,
 }
 
 impl Backends {
@@ -118,6 +120,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
         connections: 1,
         reads: Reads::default(),
         fetch_bytes_max: 1 << 30,
+        trusts_scripts: false,
     };
     for (at, line) in lines.iter().enumerate() {
         let bad = |reason: String| BadLine { at: Some(at), reason };
@@ -166,6 +169,13 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
                 backends.fetch_bytes_max =
                     size.ok_or_else(|| bad("not a size such as 512mb".into()))? as usize;
             }
+            ["trust-scripts", answer] => {
+                backends.trusts_scripts = match answer {
+                    "yes" => true,
+                    "no" => false,
+                    _ => return Err(bad("'trust-scripts' must be yes or no".into())),
+                }
+            }
             ["reads", from] => {
                 backends.reads = match from {
                     "primary" => Reads::Primary,
@@ -175,7 +185,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
                 }
             }
             _ => {
-                let known = "cluster, server, group, sentinels, ring, eject, auth, sentinel-auth, timeout, connections, fetch-limit or reads";
+                let known = "cluster, server, group, sentinels, ring, eject, auth, sentinel-auth, timeout, connections, fetch-limit, trust-scripts or reads";
                 return Err(bad(format!(
                     "'backend' must be followed by {known}, and its arguments"
                 )));

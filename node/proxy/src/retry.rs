@@ -27,7 +27,8 @@ const PATTERNS_WHILE_MOVING: &str = "ERR SORT cannot use patterns while its slot
 
 const SCRIPT_WHILE_MOVING: &str = "ERR a script that may use undeclared keys cannot run while its \
                                    slot is moving. Try again when PROXY SLOTS shows that the move \
-                                   has ended";
+                                   has ended. If all scripts declare their keys, set 'backend \
+                                   trust-scripts yes'";
 
 pub struct PendingRetry {
     pub due_us: u64,

@@ -95,6 +95,9 @@ impl Proxy {
     /// Whether a script among the encoded `commands` may use undeclared keys that are moving from
     /// one group to the other. Those would be missing at the target.
     pub(super) fn may_miss_undeclared_keys(&self, commands: &[u8], from: Group, to: Group) -> bool {
+        if self.shared.backends.trusts_scripts {
+            return false;
+        }
         let RoutingTable::Groups(map, _) = &self.places else { return false };
         let now_ms = self.server.now().mono_ms();
         let is_moving = |slot| map.readable_source(slot, now_ms) == Some((from, to));

@@ -451,6 +451,9 @@ fn only_a_script_with_undeclared_keys_waits_until_its_slot_has_moved() {
         let reply = impatient.connect().call(&undeclared);
         reply.error().contains("while its slot is moving").then_some(())
     });
+    let trusting = proxy_for_groups(&nodes.each_ref(), &["trust-scripts yes"]);
+    let unproven = ["EVAL", "return redis.call('INCR', KEYS[1] .. '')", "1", "{t}queue"];
+    assert_eq!(trusting.connect().call(&unproven), Reply::Integer(3));
     assert_eq!(target.run("ACL SETUSER default +restore"), Reply::ok());
     assert_eq!(client.call(&undeclared), Reply::Integer(42));
 }
