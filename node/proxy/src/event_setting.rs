@@ -63,12 +63,22 @@ async fn value_at(worker: &Handle, node: &Address) -> Option<Vec<u8>> {
     Some(reply.members().get(1).and_then(Value::bytes).unwrap_or_default().to_vec())
 }
 
-/// Returns the value of those `nodes` that have one, unless they differ.
+/// Asks the `nodes` for their values, and returns the one that new nodes should get.
 async fn common_value(worker: &Handle, nodes: &[Address]) -> Option<Vec<u8>> {
-    let values = join_all(nodes.iter().map(|node| value_at(worker, node))).await;
-    let mut values = values.into_iter().flatten().filter(|value| !value.is_empty());
-    let first = values.next()?;
-    values.all(|value| value == first).then_some(first)
+    let replies = join_all(nodes.iter().map(|node| value_at(worker, node))).await;
+    let values: Vec<Vec<u8>> = replies.into_iter().flatten().collect();
+    prevailing(&values).map(<[u8]>::to_vec)
+}
+
+/// Returns the value of the nodes that have one, if they agree and are at least half of all nodes.
+/// Otherwise an operator's setting for one node would spread to all whenever a proxy starts.
+fn prevailing(values: &[Vec<u8>]) -> Option<&[u8]> {
+    let set: Vec<&Vec<u8>> = values.iter().filter(|value| !value.is_empty()).collect();
+    let first = *set.first()?;
+    if set.len() * 2 < values.len() || set.iter().any(|value| *value != first) {
+        return None;
+    }
+    Some(first.as_slice())
 }
 
 async fn set(worker: &Handle, node: &Address, value: &[u8]) {
@@ -78,5 +88,24 @@ async fn set(worker: &Handle, node: &Address, value: &[u8]) {
         notice!("Set notify-keyspace-events to {value} on {node}, as on the other nodes");
     } else {
         warning!("Cannot set notify-keyspace-events to {value} on {node}; set it there directly");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(values: &[&str], expected: Option<&str>) {
+        let values: Vec<Vec<u8>> = values.iter().map(|value| value.as_bytes().to_vec()).collect();
+        assert_eq!(prevailing(&values), expected.map(str::as_bytes), "{values:?}");
+    }
+
+    #[test]
+    fn a_value_prevails_if_half_of_the_nodes_have_it_and_none_has_another() {
+        check(&["xE", ""], Some("xE"));
+        check(&["", "xE", "xE"], Some("xE"));
+        check(&["xE", "", ""], None);
+        check(&["xE", "xE", "AK"], None);
+        check(&["", ""], None);
     }
 }
