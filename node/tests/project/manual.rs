@@ -133,6 +133,21 @@ fn proxy_examples_work() {
 }
 
 #[test]
+fn memory_examples_work() {
+    check("docs/memory.md");
+}
+
+#[test]
+fn long_command_examples_work() {
+    check("docs/long-commands.md");
+}
+
+#[test]
+fn operations_examples_work() {
+    check("docs/operations.md");
+}
+
+#[test]
 fn tier_examples_work() {
     check("docs/tier.md");
 }
