@@ -67,7 +67,14 @@ async fn value_at(worker: &Handle, node: &Address) -> Option<Vec<u8>> {
 async fn common_value(worker: &Handle, nodes: &[Address]) -> Option<Vec<u8>> {
     let replies = join_all(nodes.iter().map(|node| value_at(worker, node))).await;
     let values: Vec<Vec<u8>> = replies.into_iter().flatten().collect();
-    prevailing(&values).map(<[u8]>::to_vec)
+    let value = prevailing(&values);
+    if value.is_none() && values.iter().any(|value| !value.is_empty()) {
+        warning!(
+            "The backends differ in notify-keyspace-events, so subscribers may miss events; \
+             CONFIG SET through the proxy sets it on all of them"
+        );
+    }
+    value.map(<[u8]>::to_vec)
 }
 
 /// Returns the value of the nodes that have one, if they agree and are at least half of all nodes.
