@@ -28,13 +28,15 @@ use crate::{Context, SharedStream};
 /// The input's capacity that is kept after a long command.
 const INPUT_BYTES_KEPT: usize = 1 << 20;
 
+/// Applies a stream of commands that arrives in pieces, from an AOF or a buffered log.
 pub struct Applier {
     /// Set for an AOF, to end [`SharedStream::is_file`] on drop.
     of_file: Option<Arc<SharedStream>>,
     database: usize,
     input: Vec<u8>,
-    /// The length of the input's applied commands, and of those plus the open transaction.
+    /// The length of the input's applied commands.
     applied: usize,
+    /// The length of the applied commands plus those of the open transaction.
     parsed: usize,
     /// The bytes that were applied before those in `input`.
     applied_before: u64,
@@ -72,9 +74,13 @@ impl Applier {
         }
     }
 
+    /// Starts to apply an AOF. Until the applier is dropped, all workers treat a failing command as
+    /// one from a file.
     pub fn of_file(cx: &impl Context) -> Applier {
+        let shared = Arc::clone(&cx.stream().shared);
+        shared.is_file.store(true, Relaxed);
         let mut applier = Applier::of_log(0);
-        applier.of_file.insert(Arc::clone(&cx.stream().shared)).is_file.store(true, Relaxed);
+        applier.of_file = Some(shared);
         applier
     }
 
@@ -113,6 +119,7 @@ impl Applier {
         &self.input[self.applied..]
     }
 
+    /// Returns the total length of the commands that all calls have applied.
     pub fn applied_bytes(&self) -> u64 {
         self.applied_before + self.applied as u64
     }
@@ -157,7 +164,8 @@ impl Applier {
         self.reads.insert(reads).done().await;
     }
 
-    /// Returns false if no plan is worthwhile for the next commands.
+    /// Applies the next commands on several workers. Returns false, and applies nothing, if no plan
+    /// is worthwhile for them.
     async fn run_plan(
         &mut self,
         cx: &Handle<impl Context>,
@@ -170,7 +178,8 @@ impl Applier {
         let mut planner = plans::new_planner(&*cx.borrow(), self.database);
         planner.extend(&input[self.parsed..]);
         let plan = planner.finish();
-        let (bytes, database) = (plan.bytes, plan.database);
+        let bytes = plan.bytes;
+        let database = plan.database;
         if bytes < PLAN_BYTES_MIN {
             return Ok(false);
         }
@@ -192,9 +201,11 @@ impl Applier {
         input: &[u8],
         replconf: Replconf<C>,
     ) -> Result<Option<Task>, FatalError> {
-        let (mut batch, mut prepared) = (Batch::default(), Vec::new());
+        let mut batch = Batch::default();
+        let mut prepared = Vec::new();
         loop {
-            let (start, rest) = (self.parsed, &input[self.parsed..]);
+            let start = self.parsed;
+            let rest = &input[start..];
             batch.clear();
             let (span, syntax) = self.parser.parse(rest, &Limits::NONE, BATCH_COMMANDS, &mut batch);
             cx.look_up(self.database, &batch, rest, &mut prepared);
@@ -216,6 +227,7 @@ impl Applier {
         }
     }
 
+    /// Runs, queues or skips one command, or returns the task that must run it.
     fn take_command<C: Context>(
         &mut self,
         cx: &mut C,
@@ -225,7 +237,8 @@ impl Applier {
         replconf: Replconf<C>,
     ) -> Result<Option<Task>, String> {
         use SessionCommand::{Discard, Exec, Multi, Replconf, Select};
-        let (is_file, in_transaction) = (self.of_file.is_some(), self.transaction.is_some());
+        let is_file = self.of_file.is_some();
+        let in_transaction = self.transaction.is_some();
         match classify(cx, &args, prepared.spec, is_file, in_transaction)? {
             Action::Run => {}
             Action::Skip(_) => return Ok(None),
@@ -264,7 +277,7 @@ impl Applier {
                 Handler::Keys(_) | Handler::Node(_) | Handler::Script(_) | Handler::Session(Select),
                 Some(queue),
             ) => queue.push(command.into()),
-            // Such as PING. They concern only a connection.
+            // The other commands, such as PING, concern only a connection, and there is none.
             (Handler::Session(_) | Handler::Container, _) => {}
         }
         Ok(None)
@@ -286,7 +299,7 @@ impl Applier {
         }
     }
 
-    /// Returns whether `command` is a SELECT.
+    /// Switches the database if `command` is a SELECT, and returns whether it is one.
     #[inline]
     fn select(&mut self, cx: &impl Context, command: &Command) -> bool {
         let Handler::Session(SessionCommand::Select) = command.spec.handler else { return false };
@@ -294,11 +307,14 @@ impl Applier {
         true
     }
 
+    /// Runs the queued transaction, or returns a task for it if one of its commands may have to
+    /// wait.
     fn run_transaction(&mut self, cx: &mut impl Context, parked_ref: &ParkedRef) -> Option<Task> {
         let queue = self.transaction.take()?;
         let needs_task = |command: &OwnedCommand| match command.spec.handler {
             Handler::Node(_) | Handler::Script(_) => true,
-            // What these commands use depends on the earlier ones.
+            // After a SELECT, or with key patterns, the keys depend on the earlier commands. Their
+            // cold values cannot be loaded in advance.
             Handler::Session(_) => cx.cold_reads().is_some(),
             _ if command.get().has_pattern_keys() => cx.cold_reads().is_some(),
             _ => !Self::try_load(cx, self.database, &command.get()),
@@ -308,7 +324,9 @@ impl Applier {
         }
         let unprepared = Prepared::default();
         cx.inside(parked_ref, |cx| {
-            queue.iter().for_each(|it| self.run_command(cx, it.get(), &unprepared))
+            for command in &queue {
+                self.run_command(cx, command.get(), &unprepared);
+            }
         });
         None
     }
@@ -319,7 +337,9 @@ impl Applier {
         match task {
             Task::Command(command) => C::apply_unit(cx, context, vec![command]).await,
             Task::Transaction(queue) => {
-                queue.iter().for_each(|it| _ = self.select(&*cx.borrow(), &it.get()));
+                for command in &queue {
+                    self.select(&*cx.borrow(), &command.get());
+                }
                 C::apply_unit(cx, context, queue).await;
             }
             Task::DropSlots(slots) => C::drop_keys(cx, &slots).await,
@@ -342,6 +362,8 @@ impl Applier {
 
 impl Drop for Applier {
     fn drop(&mut self) {
-        self.of_file.iter().for_each(|shared| shared.is_file.store(false, Relaxed));
+        if let Some(shared) = &self.of_file {
+            shared.is_file.store(false, Relaxed);
+        }
     }
 }

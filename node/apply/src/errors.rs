@@ -42,10 +42,12 @@ pub(crate) struct StreamErrors {
 /// The reason why a stream cannot be applied further.
 #[derive(Debug)]
 pub struct FatalError {
+    /// The explanation for the operator.
     pub reason: String,
     /// Other commands of the failed one's transaction or [plan](crate::plans) have been applied.
     pub is_partial: bool,
-    /// During DEBUG LOADAOF a worker has both an AOF and a link to the primary.
+    /// Whether the command came from an AOF. During DEBUG LOADAOF a worker has both an AOF and a
+    /// link to the primary, and neither may take the other's error.
     is_file: bool,
 }
 
@@ -55,8 +57,8 @@ impl From<String> for FatalError {
     }
 }
 
-/// Hands the link an error that another worker had while it applied its share of a plan of this
-/// many `commands`. The link's offset returns to the start of the plan.
+/// Hands the link an error that a worker had while it applied its partition of a plan of this many
+/// `commands`. The link's offset returns to the start of the plan.
 pub(crate) fn note_failed_plan(cx: &mut impl Context, error: FatalError, commands: u64) {
     let reason = format!("{}. It is one of the next {commands} writes", error.reason);
     let error = FatalError { reason, is_partial: true, ..error };
@@ -117,11 +119,12 @@ pub fn note_primary_error(cx: &mut impl Context, spec: &Spec, error: &Error) {
     handle_primary_error(cx, spec, &error.0, is_unsupported_write(spec, error.kind()));
 }
 
-/// Ends the link or the load. Only a full sync replaces the value.
+/// Ends the link or the load, because a write needs a cold value that cannot be read. Repeating the
+/// write would fail again, so a replica must replace its data with a full sync.
 fn note_unreadable(cx: &mut impl Context, spec: &Spec, error: &Error) {
     let is_file = cx.stream().shared.is_file.load(Relaxed);
     if !is_file {
-        cx.history().update(|it| it.mark_inconsistent());
+        cx.history().update(|history| history.mark_inconsistent());
     }
     let reason = format!("the command '{}' cannot be applied: {}", spec.name, error.0);
     cx.stream_mut().errors.pending.get_or_insert(FatalError { reason, is_partial: true, is_file });
@@ -133,12 +136,14 @@ fn handle_primary_error(cx: &mut impl Context, spec: &Spec, text: &str, is_unsup
     if !is_file {
         cx.stream().shared.unexpected_errors.fetch_add(1, Relaxed);
     }
-    // A synchronous member must not acknowledge a write that it has skipped.
+    // The primary counts a synchronous member's acknowledgement as a copy of the write. So a member
+    // must stop at a write that has failed, instead of skipping and acknowledging it.
     let is_required = !is_file && cx.is_member() && spec.flags.contains(Flags::WRITE);
     if is_unsupported || is_required || may_differ_in_later_release(cx, spec) {
-        // The transaction's or plan's stripes are still locked, so no client has seen its writes.
+        // The other writes of the transaction or plan cannot be undone. Its stripes are still
+        // locked, so marking the data as inconsistent here keeps clients from seeing them.
         if !is_file && cx.is_inside() {
-            cx.history().update(|it| it.mark_inconsistent());
+            cx.history().update(|history| history.mark_inconsistent());
         }
         let reason = unsupported(spec, text);
         cx.stream_mut().errors.pending.get_or_insert(FatalError { is_file, ..reason.into() });
@@ -184,15 +189,16 @@ fn may_differ_in_later_release(cx: &impl Context, spec: &Spec) -> bool {
     }
 }
 
-/// Takes the error of the last command or plan of an AOF, or else of the primary's stream, if that
-/// must end.
+/// Takes the error of the last command or plan, if it must end the stream. `is_file` selects the
+/// AOF's errors or those of the primary's stream. `was_exec` returns whether the command was an
+/// EXEC, which may have applied a part of its transaction.
 #[inline]
 pub fn take_fatal(
     cx: &mut impl Context,
     is_file: bool,
     was_exec: impl FnOnce() -> bool,
 ) -> Option<FatalError> {
-    let error = cx.stream_mut().errors.pending.take_if(|it| it.is_file == is_file)?;
+    let error = cx.stream_mut().errors.pending.take_if(|error| error.is_file == is_file)?;
     Some(FatalError { is_partial: error.is_partial || was_exec(), ..error })
 }
 

@@ -58,6 +58,7 @@ pub(crate) fn drop_keys_of_failed(
     }
 }
 
+/// Returns whether this node is a replica whose configuration lets it evict keys.
 pub fn is_evicting_replica(cx: &impl Context) -> bool {
     cx.keyspace().settings.is_replica
         && !cx.config().replication.replica_ignore_maxmemory

@@ -37,11 +37,13 @@ const IGNORED_COMMANDS: [&str; 2] = ["bless", VALKEY_INDEX_UPDATE];
 /// The command with which a Valkey cluster creates or drops an index, in a format of its own.
 const VALKEY_INDEX_UPDATE: &str = "ft.internal_update";
 
+/// What to do with one command of the stream.
 pub enum Action {
-    /// Also for an unknown command, which may have been renamed.
+    /// Run the command. An unknown command gets this too, because it may have been renamed.
     Run,
-    /// The named command changes no data.
+    /// Skip the named command, which changes no data.
     Skip(&'static str),
+    /// Delete the keys of these slots, which have moved to another shard.
     DropSlots(SlotSet),
 }
 
@@ -70,7 +72,8 @@ pub fn classify(
     if let Handler::Session(SessionCommand::Select) = spec.handler
         && let Err(error) = cx.database_named(args.at(1))
     {
-        let (name, databases) = (String::from_utf8_lossy(args.at(1)), cx.settings().databases);
+        let name = String::from_utf8_lossy(args.at(1));
+        let databases = cx.settings().databases;
         return Err(format!(
             "it sent 'SELECT {name}', but this node has {databases} databases: {}",
             error.0
@@ -113,11 +116,12 @@ pub fn validate_stored(args: &Args, in_transaction: bool) -> Result<Option<&'sta
 }
 
 fn classify_unknown(args: &Args, in_transaction: bool) -> Action {
-    match IGNORED_COMMANDS.into_iter().find(|name| args.is(0, name)) {
-        Some(name) => Action::Skip(name),
-        None => {
-            trimmed_slots(args).filter(|_| !in_transaction).map_or(Action::Run, Action::DropSlots)
-        }
+    if let Some(name) = IGNORED_COMMANDS.into_iter().find(|name| args.is(0, name)) {
+        return Action::Skip(name);
+    }
+    match trimmed_slots(args) {
+        Some(slots) if !in_transaction => Action::DropSlots(slots),
+        _ => Action::Run,
     }
 }
 
@@ -158,16 +162,19 @@ fn is_for_replicas_only(spec: &Spec) -> bool {
 /// delete the keys of migrated slots. Returns `None` for any other command. Clients cannot use this
 /// command here.
 fn trimmed_slots(args: &Args) -> Option<SlotSet> {
-    if !args.is(0, "trimslots")
-        || !args.is(1, "ranges")
-        || args.len() < 5
-        || args.len().is_multiple_of(2)
-    {
+    /// The index of the first range's first slot.
+    const RANGES_AT: usize = 3;
+    if !args.is(0, "trimslots") || !args.is(1, "ranges") {
+        return None;
+    }
+    let bounds = args.len().saturating_sub(RANGES_AT);
+    if bounds == 0 || !bounds.is_multiple_of(2) {
         return None;
     }
     let mut slots = SlotSet::default();
-    for at in (3..args.len()).step_by(2) {
-        let (first, last) = (parse_slot(args.at(at)).ok()?, parse_slot(args.at(at + 1)).ok()?);
+    for at in (RANGES_AT..args.len()).step_by(2) {
+        let first = parse_slot(args.at(at)).ok()?;
+        let last = parse_slot(args.at(at + 1)).ok()?;
         (first.number()..=last.number()).filter_map(Slot::new).for_each(|slot| slots.insert(slot));
     }
     Some(slots)

@@ -18,9 +18,13 @@ use ringfort_server::{lock, log};
 
 use crate::Context;
 
+/// The node's role, its replication IDs, and whether its data matches the replication log.
 /// [`history::Condition`] explains the flags.
 pub struct History {
+    /// The node's replication log.
     pub log: Arc<Log>,
+    /// The node's holds, which include whether it is a replica and whether its data is
+    /// inconsistent.
     pub restrictions: Arc<Restrictions>,
     machine: Mutex<history::History>,
     is_whole: AtomicBool,
@@ -32,10 +36,12 @@ pub struct History {
     dialect: AtomicU8,
 }
 
-/// Excludes transitions, so the log's offsets belong to these IDs for as long as it exists.
+/// Gives access to the replication IDs under the history's lock. A transition could otherwise
+/// change them, and the caller would pair an offset of the log with the wrong ID.
 pub struct IdentityGuard<'a>(MutexGuard<'a, history::History>);
 
 impl IdentityGuard<'_> {
+    /// Returns how the commands in the log are evaluated.
     pub fn log_dialect(&self) -> history::LogDialect {
         self.0.log_dialect()
     }
@@ -50,6 +56,8 @@ impl Deref for IdentityGuard<'_> {
 }
 
 impl History {
+    /// Creates the history of a node that is starting. Panics unless `replid` has 40 hexadecimal
+    /// digits.
     pub fn new(replid: &str, engine: &ringfort_engine::EngineShared) -> History {
         let replid =
             Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
@@ -83,30 +91,37 @@ impl History {
         log::set_role(if condition.is_replica { log::Role::Replica } else { log::Role::Primary });
     }
 
+    /// Locks the history, and returns its replication IDs.
     pub fn identity(&self) -> IdentityGuard<'_> {
         IdentityGuard(lock(&self.machine))
     }
 
+    /// Returns whether the node is a replica. A worker follows a change later, in [`adopt_role`].
     pub fn is_replica(&self) -> bool {
         self.restrictions.has(Cause::Replica)
     }
 
+    /// Returns whether the data is a complete copy of a primary's dataset at some point.
     pub fn is_whole(&self) -> bool {
         self.is_whole.load(Relaxed)
     }
 
+    /// Returns whether this replica has applied some writes of its primary without earlier ones.
     pub fn is_inconsistent(&self) -> bool {
         self.restrictions.has(Cause::Inconsistent)
     }
 
+    /// Returns whether this replica has evicted keys since its last full sync.
     pub fn has_evicted(&self) -> bool {
         self.has_evicted.load(Relaxed)
     }
 
+    /// Returns whether a client has written to this replica.
     pub fn has_local_writes(&self) -> bool {
         self.has_local_writes.load(Relaxed)
     }
 
+    /// Returns whether this replica has made changes that its log does not describe.
     pub fn has_diverged(&self) -> bool {
         self.has_local_writes() || self.has_evicted()
     }
@@ -119,12 +134,12 @@ impl History {
     /// Records a client's write to this replica. Only the first one takes the lock.
     #[cold]
     pub fn note_local_write(&self) {
-        // A store by every write would make the workers contend.
+        // Writing this flag in every command would make the workers contend for its cache line.
         if !self.has_new_local_write.load(Relaxed) {
             self.has_new_local_write.store(true, Relaxed);
         }
         if !self.has_local_writes() {
-            self.update(|it| it.note_local_write());
+            self.update(|history| history.note_local_write());
         }
     }
 
@@ -135,13 +150,16 @@ impl History {
 
     /// Records an eviction on this replica, and returns whether it is the first.
     pub fn note_eviction(&self) -> bool {
-        !self.has_evicted() && self.update(|it| it.note_eviction())
+        !self.has_evicted() && self.update(|history| history.note_eviction())
     }
 
+    /// Returns the dialect of the commands in the log, without taking the lock.
     pub fn dialect(&self) -> Dialect {
         Dialect::ALL[usize::from(self.dialect.load(Relaxed))]
     }
 
+    /// Returns the parameters of the filters that commands in the log create implicitly. This takes
+    /// the lock.
     pub fn filter_defaults(&self) -> FilterDefaults {
         self.identity().log_dialect().filter_defaults
     }
@@ -150,7 +168,7 @@ impl History {
     pub fn start_log(&self) {
         if !self.log.is_active() {
             let replid = ringfort_process::random::replid();
-            self.update(|it| it.start_log(replid));
+            self.update(|history| history.start_log(replid));
             ringfort_server::notice!(
                 "Created the backlog, with replication ID {replid} and previous ID {}",
                 Replid::NONE
@@ -163,11 +181,11 @@ impl History {
 /// with the data, to allow partial resynchronization.
 pub fn resume_replication_at(cx: &mut impl Context, replid: Replid, offset: u64, database: u32) {
     // The cluster may have made this node a replica meanwhile.
-    let follows = cx.history().update(|it| {
-        it.restore(replid, offset);
-        it.condition().is_replica
+    let is_replica = cx.history().update(|history| {
+        history.restore(replid, offset);
+        history.condition().is_replica
     });
-    if follows {
+    if is_replica {
         cx.stream_mut().database = database as usize;
     }
 }
@@ -207,6 +225,6 @@ pub fn replace_file_doubts(cx: &impl Context, doubts: Doubts) -> Doubts {
 pub fn log_own_writes(cx: &mut impl Context) {
     let is_logged = cx.history().log.is_active();
     cx.keyspace_mut().propagated.enabled = is_logged && !cx.keyspace().settings.is_replica;
-    // The form in which a new filter is propagated depends on them.
+    // The form in which a new filter is propagated depends on these defaults.
     cx.keyspace_mut().settings.filter_defaults = cx.history().filter_defaults();
 }

@@ -14,6 +14,7 @@ pub async fn begin<C: Context>(cx: &Handle<C>) {
     until_on(cx, 0, |cx| !cx.stream().is_applying).await;
 }
 
+/// Lets the primary's stream continue after [`begin`].
 pub async fn end<C: Context>(cx: &Handle<C>) {
     on_worker(cx, 0, |cx: &mut C| cx.end_hold(Cause::FrozenDataset)).await;
 }

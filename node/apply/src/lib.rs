@@ -43,12 +43,16 @@ impl<C: KeyAccess + Host<C::Node>> Context for C {}
 
 /// What the node `N` provides on its workers.
 pub trait Host<N>: Sized {
+    /// Returns this worker's version of the configuration.
     fn config(&self) -> &Arc<Version<Config>>;
 
+    /// Returns the node's history, which all workers share.
     fn history(&self) -> &Arc<History>;
 
+    /// Returns this worker's state of the stream.
     fn stream(&self) -> &Stream;
 
+    /// Like [`Self::stream`], but mutable.
     fn stream_mut(&mut self) -> &mut Stream;
 
     /// Returns whether this node belongs to a synchronous shard.
@@ -57,6 +61,7 @@ pub trait Host<N>: Sized {
     /// Returns whether a transaction, script or plan is running.
     fn is_inside(&self) -> bool;
 
+    /// Returns whether any client runs MONITOR.
     fn has_monitors(&self) -> bool;
 
     /// Parses the argument of SELECT.
@@ -102,14 +107,17 @@ pub trait Host<N>: Sized {
 
 /// One worker's state of the stream.
 pub struct Stream {
+    /// The part of the state that all workers share.
     pub shared: Arc<SharedStream>,
-    /// The database selected at the end of a replica's log. Used only on worker 0, like the next.
+    /// The database selected at the end of a replica's log. Used only on worker 0.
     pub database: usize,
-    /// Commands of the stream have started, and are not yet in the log.
+    /// Whether commands of the stream have started, and are not yet in the log. Used only on
+    /// worker 0.
     pub is_applying: bool,
     errors: StreamErrors,
 }
 
+/// The state of the stream that all workers share.
 #[derive(Default)]
 pub struct SharedStream {
     /// Whether the commands come from an AOF. The primary's stream is held meanwhile.
@@ -124,6 +132,7 @@ pub struct SharedStream {
 }
 
 impl Stream {
+    /// Creates a worker's state, with database 0 selected.
     pub fn new(shared: Arc<SharedStream>) -> Stream {
         Stream { shared, database: 0, is_applying: false, errors: StreamErrors::default() }
     }

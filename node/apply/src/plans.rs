@@ -22,28 +22,32 @@ pub const PLAN_BYTES_MIN: usize = 8 << 10;
 /// Planning a SET takes about half as long as applying it, so three helpers keep a planner busy.
 const HELPERS_MAX: usize = 3;
 
+/// The number of commands that are parsed, and whose keys are prefetched, at once.
 pub(crate) const BATCH_COMMANDS: usize = 64;
 
 /// Returns whether nothing observes or depends on the order of commands with different keys.
 pub fn is_order_free(cx: &impl Context) -> bool {
-    let (settings, keyspace) = (cx.settings(), cx.keyspace());
+    let settings = cx.settings();
+    let keyspace = cx.keyspace();
     let config = &cx.config().replication;
     !cx.has_monitors()
         && keyspace.settings.notify.is_empty()
         && !keyspace.propagated.enabled
-        // A share cannot wait for a cold value.
+        // A helper applies its partition in one step, so it cannot wait for a cold value.
         && cx.cold_reads().is_none()
         && (settings.maxmemory == 0 || settings.replica_ignores_maxmemory)
         && config.propagation_error_behavior == PropagationError::Ignore
 }
 
+/// Starts a plan at a point where the stream has selected `database`. With few helpers, this worker
+/// has time left after planning, so it gets a partition too.
 pub fn new_planner(cx: &impl Context, database: usize) -> Planner {
     let helpers = helpers(cx).count();
     let planner = Planner::new(helpers, database, cx.settings().databases);
     if helpers < HELPERS_MAX { planner.with_own_share() } else { planner }
 }
 
-/// Returns the workers that apply the shares of this one's plans, in the order of those.
+/// Returns the workers that apply this worker's plans, in the order of their partitions.
 fn helpers<C: Context>(cx: &C) -> impl Iterator<Item = usize> + use<C> {
     let planner = cx.id();
     (0..cx.workers()).filter(move |id| *id != planner).take(HELPERS_MAX)
@@ -52,43 +56,56 @@ fn helpers<C: Context>(cx: &C) -> impl Iterator<Item = usize> + use<C> {
 /// Applies `plan`, whose stripes are `locked`. An error becomes this worker's
 /// [pending one](crate::errors::take_fatal).
 pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard) {
-    let (parked_ref, commands, plan) = (locked.parked_ref(), plan.commands, Arc::new(plan));
-    let (planner, now) = (cx.borrow().id(), cx.borrow().now().wall_ms);
+    let parked_ref = locked.parked_ref();
+    let commands = plan.commands;
+    let plan = Arc::new(plan);
+    let planner = cx.borrow().id();
+    let now = cx.borrow().now().wall_ms;
     cx.borrow().stream().shared.parallel_commands.fetch_add(commands, Relaxed);
     let own = async {
-        // The others have their messages by now. Wake them before the end of this iteration.
+        // The helpers have their messages by this point. A sleeping one would not be woken until
+        // this iteration ends, after this worker's own partition, so wake them first.
         let cx = &mut *cx.borrow_mut();
         helpers(cx).for_each(|id| cx.waker_of(id).wake());
-        apply_share(cx, &plan, plan.has_own_share.then(|| plan.shares.len() - 1)?, &parked_ref, now)
+        if !plan.has_own_share {
+            return None;
+        }
+        let own_partition = plan.shares.len() - 1;
+        apply_partition(cx, &plan, own_partition, &parked_ref, now)
     };
-    let (their_plan, their_ref) = (Arc::clone(&plan), parked_ref.clone());
+    let their_plan = Arc::clone(&plan);
+    let their_ref = parked_ref.clone();
     let helpers = helpers(&*cx.borrow());
     let theirs = on_workers(cx, helpers, move |cx: &mut C| {
-        // The shares are numbered like the workers, without the one that has planned.
-        let share = cx.id() - usize::from(cx.id() > planner);
-        apply_share(cx, &their_plan, share, &their_ref, now)
+        // The partitions are numbered like the workers, without the planner.
+        let partition = cx.id() - usize::from(cx.id() > planner);
+        apply_partition(cx, &their_plan, partition, &their_ref, now)
     });
     let (theirs, own) = futures_util::future::join(theirs, own).await;
     if let Some(failure) = theirs.into_iter().flatten().next().or(own) {
         note_failed_plan(&mut *cx.borrow_mut(), failure, commands);
-        // Wait for the reads that were admitted before the failure, and have yet to find the locks.
+        // A read that was admitted before the failure may not have reached its lock yet. It would
+        // see the half-applied plan once the stripes are unlocked, so wait for every worker.
         on_all_workers(cx, |_| ()).await;
     }
 }
 
-fn apply_share(
+/// Applies one partition of `plan`, and returns the error that must end the stream, if any.
+fn apply_partition(
     cx: &mut impl Context,
     plan: &Plan,
-    share: usize,
+    partition: usize,
     parked_ref: &ParkedRef,
     now: i64,
 ) -> Option<FatalError> {
-    let (mut batch, mut prepared, mut reply) = (Batch::default(), Vec::new(), Vec::new());
+    let mut batch = Batch::default();
+    let mut prepared = Vec::new();
+    let mut reply = Vec::new();
     adopt_dialect(cx);
-    cx.inside(&parked_ref.filter(|stripe| plan.share_of(stripe) == share), |cx| {
-        for run in &plan.shares[share] {
-            let (context, mut rest) =
-                (CommandContext::of_node(run.database, now), &run.commands[..]);
+    cx.inside(&parked_ref.filter(|stripe| plan.share_of(stripe) == partition), |cx| {
+        for run in &plan.shares[partition] {
+            let context = CommandContext::of_node(run.database, now);
+            let mut rest = &run.commands[..];
             while !rest.is_empty() {
                 batch.clear();
                 let (span, _) =
