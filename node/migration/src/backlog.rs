@@ -22,12 +22,15 @@ const BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// the handover.
 const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
 
+/// An export fails when its backlog reaches the output buffer limit. So writers are delayed long
+/// before that, at the limit divided by this number.
+const OUTPUT_LIMIT_DIVISOR: usize = 4;
+
 /// Returns whether one worker's unsent slot migration data is large enough to
 /// delay writers. The caller checks whether the target is stalled.
 pub(super) fn is_export_behind(cx: &impl Context, exporter: &SlotExporter) -> bool {
-    // Writers must slow down well before the export fails.
     let limit_bytes = cx.output_limit().lowest_bytes().map_or(usize::MAX, |bytes| bytes as usize);
-    let total_bytes = BACKLOG_BYTES_MAX.min(limit_bytes / 4);
+    let total_bytes = BACKLOG_BYTES_MAX.min(limit_bytes / OUTPUT_LIMIT_DIVISOR);
     let mut bytes_max = total_bytes / cx.workers();
     if exporter.is_swept() {
         bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);

@@ -50,6 +50,7 @@ pub(super) enum ExportError {
     OverLimit { kind: &'static str, limit_bytes: usize },
 }
 
+/// The state of one outgoing slot migration that all workers share.
 pub struct Export {
     /// The outgoing queues of a slot migration, one per worker. Each worker scans the slots that it
     /// owns, and a worker that changes keys reports the change to all queues.
@@ -100,7 +101,8 @@ impl Export {
         self.answered_ms.fetch_max(now_ms, Relaxed);
     }
 
-    /// Nothing is queued before the target's first answer, for which it may have to delete keys.
+    /// Returns whether the target has stopped answering. Its first answer may take long, because it
+    /// deletes old keys first. Nothing is queued until then, so that wait is not a stall.
     pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
         let answered_ms = self.answered_ms.load(Relaxed);
         answered_ms > 0 && now_ms > answered_ms + STALL_MS

@@ -1,5 +1,6 @@
 //! The driver of slot migration (CLUSTER MIGRATESLOTS): copies all keys of some slots to another
-//! node while clients use them. The cluster's state machine decides when that happens and who owns the slots.
+//! node while clients use them. The cluster's state machine decides when that happens and who owns
+//! the slots.
 //!
 //! - `source`, the source: every worker sends the keys that it owns, and then the changes to them.
 //! - `export`, `backlog`: how the source bounds the changes that wait to be sent.
@@ -10,8 +11,8 @@
 //!
 //! - `ESTABLISH SOURCE id NAME name SLOTSRANGE first last …`. The reply is the target's number of
 //!   workers.
-//! - `RUN name worker commands`, repeatedly. The reply is OK, or the size of the cold values that the
-//!   commands have made the target read.
+//! - `RUN name worker commands`, repeatedly. The reply is OK, or the size of the cold values that
+//!   the commands have made the target read.
 //! - `SNAPSHOT-EOF name`: all keys have been sent once. Earlier versions neither send nor accept
 //!   it.
 //! - `READY name`: everything has been sent, and writes are paused.
@@ -65,12 +66,16 @@ impl<C: KeyAccess + Host<C::Node>> Context for C {}
 
 /// What the node `N` provides on its workers, which must be in cluster mode.
 pub trait Host<N>: Sized {
+    /// The interface through which the cluster's control thread reaches the workers.
     type Data: ringfort_control::Data;
 
+    /// Returns this worker's slot migrations.
     fn migrations(&self) -> &Migrations;
 
+    /// Like [`Self::migrations`], but mutable.
     fn migrations_mut(&mut self) -> &mut Migrations;
 
+    /// Returns the address of the cluster's control thread.
     fn control(&self) -> WorkerId<Control<Self::Data>>;
 
     /// Returns whether this node owns all of `slots`, and no other node may have claimed any.
@@ -125,7 +130,8 @@ pub trait Host<N>: Sized {
     /// Identifies a time during which this node has led one synchronous term, or has not led.
     fn period(&self) -> u64;
 
-    /// Waits until the log so far is committed. Fails if that takes too long, or `period` has ended.
+    /// Waits until the log so far is committed. Fails if that takes too long, or `period` has
+    /// ended.
     fn confirm(cx: &Handle<Self>, period: u64) -> impl Future<Output = Result<(), Error>>;
 
     /// Waits until the AOF has synced the log so far, and up to `replicas_ms` for the replicas.
@@ -160,10 +166,12 @@ pub struct Migrations {
 }
 
 impl Migrations {
+    /// Returns the steps before which DEBUG SLOTMIGRATION halts an export. Use it on worker 0.
     pub fn halts_mut(&mut self) -> &mut Halts {
         &mut self.halts
     }
 
+    /// Returns whether any outgoing migration is running.
     #[inline]
     pub fn has_exports(&self) -> bool {
         !self.leaving.is_empty()
@@ -182,7 +190,8 @@ impl Migrations {
     /// Forgets the migrations that the former primary announced, after this node is promoted.
     /// Returns the slots whose import had not ended.
     pub fn forget_those_at_primary(&mut self) -> SlotSet {
-        let imports = std::mem::take(&mut self.at_primary).into_values().filter(|it| it.arrives);
+        let notices = std::mem::take(&mut self.at_primary).into_values();
+        let imports = notices.filter(|notice| notice.arrives);
         imports.fold(SlotSet::default(), |slots, import| slots.with(&import.slots))
     }
 
@@ -191,7 +200,8 @@ impl Migrations {
     }
 
     /// Returns the outgoing migration `name` unless it has ended on this worker. Its end undoes its
-    /// effects, so nothing may be done for it afterwards.
+    /// effects, such as a pause of writes. Nothing would undo a later one, so callers check this
+    /// first.
     fn outgoing(&mut self, name: NodeId) -> Option<&mut OutgoingMigration> {
         self.leaving.iter_mut().find(|outgoing| outgoing.name == name)
     }
@@ -200,8 +210,9 @@ impl Migrations {
         self.leaving.push(OutgoingMigration { name, slots, export, holds_writes: false });
     }
 
-    /// Stops the outgoing migration `name` if it is running. Returns whether its pause of writes must
-    /// end. The next migration may have begun its own before the order to stop arrives.
+    /// Stops the outgoing migration `name` if it is running. Returns whether writes must resume.
+    /// The next migration may have paused them too before this order arrives, and they then stay
+    /// paused.
     fn end_outgoing(&mut self, name: NodeId) -> Option<bool> {
         let ended = self.leaving.extract_if(.., |outgoing| outgoing.name == name).last()?;
         // A sender that waits for a stalled target keeps the export alive, so free its queues now.
@@ -247,8 +258,8 @@ mod tests {
     /// Regression: the late end of one migration does not resume writes during another's handover.
     #[test]
     fn writes_stay_paused_while_any_migration_needs_that() {
-        let (mut moves, names) =
-            (Migrations::default(), [1, 2].map(|it| NodeId::from_random([it; 20])));
+        let mut moves = Migrations::default();
+        let names = [1, 2].map(|byte| NodeId::from_random([byte; 20]));
         for name in names {
             moves.begin_outgoing(name, SlotSet::default(), Export::new(1));
             moves.outgoing(name).unwrap().holds_writes = true;

@@ -46,6 +46,11 @@ const PARTS_IN_FLIGHT: usize = 16;
 /// output buffer limit, and sends a keepalive while it waits.
 const PERIOD_MS: u64 = 100;
 
+/// The largest number of workers that a target may report. Each worker of the source keeps a queue
+/// for each of them.
+const TARGET_WORKERS_MAX: i64 = 1024;
+
+/// The target of an outgoing slot migration, and the queues of the data for it.
 #[derive(Clone)]
 struct Destination {
     name: NodeId,
@@ -126,12 +131,14 @@ impl Destination {
         }
     }
 
+    /// Performs the handover's steps until the slots are granted or the migration fails.
     async fn send_all<C: Context>(
         &self,
         cx: &Handle<C>,
         slots: SlotSet,
     ) -> Result<(), ExportError> {
-        let (name, period) = (self.name, cx.borrow().period());
+        let name = self.name;
+        let period = cx.borrow().period();
         // The migration may have ended before this task started.
         self.export.check()?;
         let mut handover = Handover::default();
@@ -193,6 +200,7 @@ impl Destination {
         C::prepare_target(cx, &self.host, self.port).await.map_err(ExportError::Refused)
     }
 
+    /// Opens the migration on the target, and sends it every key of `slots` once.
     async fn send_keys<C: Context>(
         &self,
         cx: &Handle<C>,
@@ -205,7 +213,8 @@ impl Destination {
         tell_replicas_of_leave(&mut *cx.borrow_mut(), name, slots.clone());
         on_all_workers(cx, move |cx| {
             cx.publish_propagated();
-            let (id, own) = (cx.id(), cx.keyspace().own);
+            let id = cx.id();
+            let own = cx.keyspace().own;
             let slots = slots.iter().filter(|slot| own.has(slot.stripe())).collect();
             if let Some(outgoing) = cx.migrations_mut().outgoing(name) {
                 *outgoing.export.exporter(id) = SlotExporter::new(slots, queues, HELD_BYTES_MIN);
@@ -219,6 +228,9 @@ impl Destination {
         Ok(())
     }
 
+    /// Extends the pause of writes until the migration ends, and tells the control thread that the
+    /// target has everything. If the pause has already ended at `until_ms`, clients may have made
+    /// writes that the target lacks, so this fails.
     async fn grant(&self, cx: &Handle<impl Context>, until_ms: u64) -> Result<(), ExportError> {
         let name = self.name;
         let held = on_all_workers(cx, move |cx| hold_writes_for_grant(cx, name, until_ms));
@@ -267,7 +279,7 @@ impl Destination {
         words.extend([&b"NAME"[..], self.name.as_bytes(), b"SLOTSRANGE"]);
         words.extend(ranges.iter().map(String::as_bytes));
         match self.ask(cx, &words).await? {
-            Value::Integer(queues) if (1..=1024).contains(&queues) => Ok(queues as usize),
+            Value::Integer(queues @ 1..=TARGET_WORKERS_MAX) => Ok(queues as usize),
             _ => Err(ExportError::Unsupported),
         }
     }
@@ -295,7 +307,8 @@ impl Destination {
         let workers = cx.borrow().workers();
         let behind = Arc::new(AtomicUsize::new(workers));
         let sent = (0..workers).map(async |id| {
-            let (destination, behind) = (self.clone(), Arc::clone(&behind));
+            let destination = self.clone();
+            let behind = Arc::clone(&behind);
             let send = async move |cx: Handle<C>| {
                 if let Err(why) = destination.send_queues(&cx, &behind).await {
                     destination.export.fail(why);
@@ -338,12 +351,15 @@ impl Destination {
         type Answer<'a> = Pin<Box<dyn Future<Output = Result<(), ExportError>> + 'a>>;
         let mut in_flight: VecDeque<Answer<'_>> = VecDeque::new();
         let name = self.name;
-        let (mut mark, mut has_caught_up) = (None, false);
-        let (mut reported_ms, mut parts_in_a_row) = (0, 0);
+        let mut catch_up_to = None;
+        let mut has_caught_up = false;
+        let mut reported_ms = 0;
+        let mut parts_in_a_row = 0;
         let mut sent_ms = cx.borrow().now().mono_ms();
         loop {
-            let (next, is_close) = next_export_part(&mut *cx.borrow_mut(), name, &mut mark)?;
-            if is_close && !std::mem::replace(&mut has_caught_up, true) {
+            let (next, is_close) = next_export_part(&mut *cx.borrow_mut(), name, &mut catch_up_to)?;
+            if is_close && !has_caught_up {
+                has_caught_up = true;
                 behind.fetch_sub(1, Relaxed);
                 wake_all(&mut *cx.borrow_mut());
             }
@@ -376,14 +392,16 @@ impl Destination {
                 reported_ms = now_ms;
                 self.report(cx, MigrationStage::Copying, self.export.backlog_bytes());
             }
-            // The scan may wait for a script for longer than the target waits for a request.
+            // A long script can hold up the scan until the target times out. So a worker that has
+            // nothing to send meanwhile sends keepalives.
             if is_part || is_idle {
                 sent_ms = now_ms;
             } else if now_ms >= sent_ms + PERIOD_MS {
                 sent_ms = now_ms;
                 self.keep_alive(cx).await?;
             }
-            // Clients can write many parts in one event loop iteration, so one is not enough.
+            // Clients can write many parts in one event loop iteration. Sending only one part per
+            // iteration would never catch up, so send several before yielding.
             parts_in_a_row += 1;
             if is_part && parts_in_a_row < PARTS_IN_FLIGHT {
                 continue;
@@ -391,7 +409,8 @@ impl Destination {
             parts_in_a_row = 0;
             next_iteration().await;
             if is_idle {
-                let (export, behind) = (Arc::clone(&self.export), Arc::clone(behind));
+                let export = Arc::clone(&self.export);
+                let behind = Arc::clone(behind);
                 let has_work = move |cx: &mut C| {
                     let has_batch = export.exporter(cx.id()).backlog_cost() > 0;
                     has_batch || behind.load(Relaxed) == 0 || export.check().is_err()
@@ -403,20 +422,21 @@ impl Destination {
 }
 
 /// Returns what to send next for slot migration `name`, and whether this worker has caught up
-/// once that is sent. `mark` is the queue position that it must pass to have caught up; the
+/// once that is sent. `catch_up_to` is the queue position that it must pass to have caught up; the
 /// first call after the initial scan of the keys sets it.
 fn next_export_part(
     cx: &mut impl Context,
     name: NodeId,
-    mark: &mut Option<QueueMark>,
+    catch_up_to: &mut Option<QueueMark>,
 ) -> Result<(ExportStep, bool), ExportError> {
     // Report this iteration's changes to the exporter before reading from it.
     cx.publish_propagated();
     let outgoing = cx.migrations_mut().outgoing(name).ok_or(ExportError::Cancelled)?;
-    let (export, holds_writes) = (Arc::clone(&outgoing.export), outgoing.holds_writes);
+    let export = Arc::clone(&outgoing.export);
+    let holds_writes = outgoing.holds_writes;
     let mut exporter = export.exporter(cx.id());
-    if mark.is_none() {
-        *mark = exporter.mark();
+    if catch_up_to.is_none() {
+        *catch_up_to = exporter.mark();
     }
     let was_behind = is_export_behind(cx, &exporter);
     let locked = StripeGuard::new(cx);
@@ -424,9 +444,9 @@ fn next_export_part(
     let is_behind = is_export_behind(&*locked, &exporter);
     let is_close = matches!(next, ExportStep::Nothing)
         || !holds_writes
-            && mark.as_ref().is_some_and(|mark| exporter.has_passed(mark))
+            && catch_up_to.as_ref().is_some_and(|position| exporter.has_passed(position))
             && !is_behind;
-    // Before the guard, which reports writes to the exporter.
+    // Dropping the guard reports writes to the exporter, which would deadlock while that is locked.
     drop(exporter);
     drop(locked);
     if was_behind && !is_behind {

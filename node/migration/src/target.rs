@@ -41,8 +41,8 @@ pub async fn sync_slots<C: Context>(
             // Redis primaries send other configuration too, which a replica can ignore.
             return Ok(None);
         };
-        // Hides keys whose slots another node still owns.
-        let hidden = notice.arrives.then(|| notice.slots.clone());
+        // The keys of a running import are hidden, because another node still owns their slots.
+        let hidden = if notice.arrives { Some(notice.slots.clone()) } else { None };
         let shown = cx.borrow_mut().migrations_mut().note_at_primary(notice).unwrap_or_default();
         if reports_success(args) {
             let slots = shown.clone();
@@ -69,10 +69,10 @@ pub async fn sync_slots<C: Context>(
         cx.borrow_mut().make_room_for_import().map_err(|_| OUT_OF_MEMORY)?;
         let import = async move |cx: Handle<C>| import_when_loaded(&cx, name, commands).await;
         let read_bytes = task_on_worker(cx, owner.ok_or(Error::SYNTAX)?, import).await?;
-        return Ok((read_bytes > 0).then_some(read_bytes));
+        return Ok(if read_bytes > 0 { Some(read_bytes) } else { None });
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
-        tell_control(&mut *cx.borrow_mut(), move |it| {
-            it.report_copy_progress(name, MigrationStage::Keeping, 0)
+        tell_control(&mut *cx.borrow_mut(), move |control| {
+            control.report_copy_progress(name, MigrationStage::Keeping, 0)
         });
     } else if args.is(2, "ready") && args.len() == 4 {
         finish(cx, name).await?;
@@ -95,7 +95,8 @@ pub(crate) struct MigrationNotice {
 /// or end of a slot migration to its replicas.
 fn parse_event(args: &Args<'_>) -> Result<MigrationNotice, Error> {
     let (name, _, slots) = parse_move(&args.from(3))?;
-    let (arrives, leaves) = (args.is(2, "establish"), args.is(2, "leave"));
+    let arrives = args.is(2, "establish");
+    let leaves = args.is(2, "leave");
     Ok(MigrationNotice { name, slots, arrives, leaves })
 }
 
@@ -108,7 +109,11 @@ fn reports_success(args: &Args<'_>) -> bool {
 /// state change: `CONF ASM-TASK name:source:target:import|migrate:state:first-last
 /// …`. Returns `None` for anything else. Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
 fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
-    let task = std::str::from_utf8(args.get(4).filter(|_| args.is(3, "asm-task"))?).ok()?;
+    let task = args.get(4)?;
+    if !args.is(3, "asm-task") {
+        return None;
+    }
+    let task = std::str::from_utf8(task).ok()?;
     let parts: Vec<&str> = task.split(':').collect();
     let &[name, _, _, operation, state, ranges, ..] = &parts[..] else { return None };
     let slot = |text: &str| parse_slot(text.as_bytes()).ok();
@@ -119,15 +124,17 @@ fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
         numbers.filter_map(Slot::new).for_each(|slot| slots.insert(slot));
     }
     let is_running = !["completed", "failed", "canceled"].contains(&state);
-    let (arrives, leaves) =
-        (is_running && operation == "import", is_running && operation == "migrate");
+    let arrives = is_running && operation == "import";
+    let leaves = is_running && operation == "migrate";
     Some(MigrationNotice { name: NodeId::parse(name.as_bytes())?, slots, arrives, leaves })
 }
 
 /// Parses the options of CLUSTER SYNCSLOTS, `[SOURCE id] NAME name [SLOTSRANGE first last …]`, in
 /// any order, ignoring others. Returns the slot migration's name, source node and slots.
 fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Error> {
-    let (mut name, mut source, mut slots) = (None, None, SlotSet::default());
+    let mut name = None;
+    let mut source = None;
+    let mut slots = SlotSet::default();
     let id = |at: usize| args.get(at).and_then(NodeId::parse).ok_or(Error::SYNTAX);
     let mut at = 0;
     while at < args.len() {
@@ -152,6 +159,8 @@ fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Erro
     Ok((name.ok_or(Error::SYNTAX)?, source, slots))
 }
 
+/// Handles CLUSTER SYNCSLOTS ESTABLISH: deletes any old keys of `slots`, and starts the import
+/// `name` on every worker.
 async fn begin<C: Context>(
     cx: &Handle<C>,
     name: NodeId,
@@ -171,10 +180,12 @@ async fn begin<C: Context>(
     }
     C::drop_slots(cx, &slots).await;
     tell_replicas_of_move(&mut *cx.borrow_mut(), b"ESTABLISH", name, &slots);
-    // Any stripes exclude a snapshot point and a change of role.
+    // A snapshot point or a change of role must not find the import on only some workers. Both need
+    // all stripes, so locking any of them is enough.
     let locked = lock(cx, slots.iter().map(Slot::stripe).collect()).await;
     let begin = move |cx: &mut C| {
-        let (importer, period) = (SlotImporter::new(cx.keyspace_mut()), cx.period());
+        let importer = SlotImporter::new(cx.keyspace_mut());
+        let period = cx.period();
         cx.migrations_mut().imports.begin(name, slots.clone(), importer, period);
     };
     locked.on_all_workers(cx, begin).await;
@@ -189,7 +200,8 @@ async fn begin<C: Context>(
 
 /// Handles CLUSTER SYNCSLOTS READY, with which the source of slot migration `name` says that it has
 /// sent everything. Returns once the AOF has the imported keys, and the replicas too unless they
-/// take more than [`REPLICAS_MS`]. With synchronous replication, it fails unless they are committed.
+/// take more than [`REPLICAS_MS`]. With synchronous replication, it fails unless they are
+/// committed.
 async fn finish<C: Context>(cx: &Handle<C>, name: NodeId) -> Result<(), Error> {
     let is_here = move |cx: &mut C| cx.migrations_mut().imports.slots(name).is_some();
     if on_all_workers(cx, is_here).await.contains(&false) {
@@ -302,7 +314,8 @@ pub fn merge_all_imports(cx: &mut impl Context) {
     merge(cx, &all);
 }
 
-/// Moves the keys of `imports` into the key space. They are hidden until the shard owns their slots.
+/// Moves the keys of `imports` into the key space. They are hidden until the shard owns their
+/// slots.
 fn merge(cx: &mut impl Context, imports: &[(NodeId, SlotSet)]) {
     cx.capture_imports();
     for (name, slots) in imports {
