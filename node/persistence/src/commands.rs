@@ -23,11 +23,13 @@ fn check_not_saving(cx: &impl Context) -> Result<(), Error> {
     }
 }
 
+/// Handles SAVE, which returns once the file is on disk.
 pub async fn save(cx: &Handle<impl Context>) -> Status {
     check_not_saving(&*cx.borrow())?;
     snapshot::save(cx).await.map(|()| "OK").map_err(|error| Error::text(format!("ERR {error}")))
 }
 
+/// Handles `BGSAVE [SCHEDULE]`. If the save starts at once, this returns after its snapshot point.
 pub async fn background_save(cx: &Handle<impl Context>, args: &Args<'_>, inside: bool) -> Status {
     let schedule = match args.len() {
         1 => false,
@@ -37,7 +39,8 @@ pub async fn background_save(cx: &Handle<impl Context>, args: &Args<'_>, inside:
     check_not_saving(&*cx.borrow())?;
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     if !inside && start_save(&mut *cx.borrow_mut()) {
-        // Operators save, and then change or delete. The file must not have those writes.
+        // An operator may save as a precaution, and then change or delete keys. The file must not
+        // have those writes, so the reply waits for the snapshot point.
         let before = lock(&shared.snapshot).snapshots;
         let has_begun =
             move |shared: &PersistenceShared| lock(&shared.snapshot).snapshots != before;
@@ -73,6 +76,7 @@ pub fn cancel_background_save(cx: &mut impl Context) -> Status {
     }
 }
 
+/// Handles BGREWRITEAOF: starts a rewrite, or schedules one if it cannot start at once.
 pub fn background_rewrite(cx: &mut impl Context, inside: bool) -> Status {
     if cx.persistence().shared.append_only.rewrite_report().since_ms.is_some() {
         return Err(Error::new("ERR Background append only file rewriting already in progress"));

@@ -11,6 +11,7 @@ use ringfort_replication::rdb::envelope::EnvelopeError;
 use ringfort_resp::log_text;
 use ringfort_server::OsError;
 
+/// The reason why a snapshot, a rewrite or a load has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PersistenceError {
     #[error(transparent)]
@@ -84,6 +85,7 @@ impl From<io::Error> for PersistenceError {
 }
 
 impl PersistenceError {
+    /// Wraps `error` so that its message starts with `path`.
     pub fn in_file(path: &Path, error: impl Into<PersistenceError>) -> Self {
         PersistenceError::InFile { path: path.to_owned(), error: Box::new(error.into()) }
     }

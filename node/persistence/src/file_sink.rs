@@ -72,6 +72,8 @@ impl FileSink {
         FileSink { pieces, queued_bytes }
     }
 
+    /// Queues `pieces` for writing. The queue has no limit, so the caller must bound
+    /// [`FileSink::queued_bytes`].
     pub fn write(&self, pieces: impl IntoIterator<Item = Bytes>) {
         for piece in pieces {
             self.queued_bytes.set(self.queued_bytes.get() + piece.len());

@@ -15,7 +15,8 @@ pub fn write_section(cx: &impl Context, changes: u64, text: &mut String) {
     let rewrite = persistence.append_only.rewrite_report();
     let report = lock(&persistence.snapshot);
     let now_ms = cx.now().mono_ms();
-    let (save, is_busy) = (report.saves.report(), report.schedule.is_busy());
+    let save = report.saves.report();
+    let is_busy = report.schedule.is_busy();
     let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
     let saving_s = save.since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
     let file = &persistence.append_only;
@@ -23,6 +24,8 @@ pub fn write_section(cx: &impl Context, changes: u64, text: &mut String) {
     let appender = file.appender();
     let stats = appender.as_ref().map(|appender| &appender.stats);
     let is_rewriting = rewrite.since_ms.is_some();
+    let is_failing = || appender.as_ref().is_some_and(|appender| appender.is_failing());
+    let is_syncing = || appender.as_ref().is_some_and(|appender| appender.is_syncing());
     let rewriting_s = rewrite.since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
     fields!(text,
         "loading": u8::from(mode == Some(Cause::Loading)),
@@ -53,7 +56,7 @@ pub fn write_section(cx: &impl Context, changes: u64, text: &mut String) {
         "aof_last_bgrewrite_status": if rewrite.failures_in_a_row > 0 { "err" } else { "ok" },
         "aof_rewrites": rewrite.rewrites,
         "aof_rewrites_consecutive_failures": rewrite.failures_in_a_row,
-        "aof_last_write_status": if appender.as_ref().is_some_and(|it| it.is_failing()) { "err" } else { "ok" },
+        "aof_last_write_status": if is_failing() { "err" } else { "ok" },
         "aof_last_cow_size": 0,
         "module_fork_in_progress": 0,
         "module_fork_last_cow_size": 0,
@@ -64,12 +67,13 @@ pub fn write_section(cx: &impl Context, changes: u64, text: &mut String) {
             "aof_base_size": rewrite.base_bytes,
             "aof_pending_rewrite": u8::from(rewrite.is_scheduled),
             "aof_buffer_length": file.unwritten_bytes(),
-            "aof_pending_bio_fsync": u8::from(appender.as_ref().is_some_and(|it| it.is_syncing())),
+            "aof_pending_bio_fsync": u8::from(is_syncing()),
             "aof_delayed_fsync": stats.map_or(0, |stats| stats.delayed_syncs.load(Relaxed)),
         );
     }
     if mode.is_some() {
-        let (total, read) = (loading.total_bytes.load(Relaxed), loading.loaded_bytes.load(Relaxed));
+        let total = loading.total_bytes.load(Relaxed);
+        let read = loading.loaded_bytes.load(Relaxed);
         let started_s = loading.started_s.load(Relaxed);
         let elapsed_s = (cx.now().wall_ms / 1000 - started_s).max(0) as u64;
         let left_s = (total.saturating_sub(read) * elapsed_s).checked_div(read).unwrap_or(1);
@@ -91,6 +95,10 @@ pub fn write_snapshot_points(cx: &impl Context, text: &mut String) {
     fields!(text, "snapshot_cuts": state.snapshots, "snapshot_last_cut_usec": state.pause_us);
 }
 
+/// Writes the progress and timing of the latest snapshot, if there has been one.
 pub fn write_timeline(cx: &impl Context, text: &mut String) {
-    lock(&cx.persistence().shared.snapshot).timeline.iter().for_each(|it| it.write_info(text));
+    let state = lock(&cx.persistence().shared.snapshot);
+    if let Some(timeline) = &state.timeline {
+        timeline.write_info(text);
+    }
 }

@@ -58,12 +58,16 @@ impl<C: ringfort_apply::Context + Host<C::Node>> Context for C {}
 
 /// What the node `N` provides on its workers.
 pub trait Host<N>: Sized {
+    /// Returns this worker's persistence state.
     fn persistence(&self) -> &Persistence<Self>;
 
+    /// Like [`Self::persistence`], but mutable.
     fn persistence_mut(&mut self) -> &mut Persistence<Self>;
 
+    /// Returns the node's function libraries, which an RDB stores with the keys.
     fn functions(&self) -> &Arc<Fact<Functions>>;
 
+    /// Returns the node's search indexes, whose definitions an RDB stores with the keys.
     fn indexes(&self) -> &Arc<Indexes>;
 
     /// Replaces all indexes with those of a load. All stripes are `locked`.
@@ -80,13 +84,16 @@ pub trait Host<N>: Sized {
     /// Frees `tables` in small steps.
     fn free_later(&mut self, tables: impl IntoIterator<Item = DetachedTables>);
 
+    /// Returns the node's used memory, which an RDB records in its header.
     fn memory_bytes(&self) -> u64;
 
     /// Starts to measure the memory of a snapshot that is about to begin.
     fn note_snapshot_point(&self);
 
+    /// Reports to the latency monitor that `event` took `us` microseconds.
     fn note_latency(&mut self, event: &'static str, us: u64);
 
+    /// Resets this worker's statistics, so that they do not count the commands of a replayed AOF.
     fn reset_statistics(&mut self);
 
     /// Starts the most urgent of the snapshots that wait. Called on worker 0 when one has ended.
@@ -124,6 +131,7 @@ impl PersistenceShared {
         shared
     }
 
+    /// Returns the node's AOF.
     #[inline]
     pub fn aof(&self) -> &AppendOnly {
         &self.append_only
@@ -140,11 +148,14 @@ pub struct Persistence<C> {
 }
 
 impl<C> Persistence<C> {
+    /// Creates the state of a worker that takes part in no snapshot or load.
     pub fn new(shared: Arc<PersistenceShared>) -> Self {
-        let (snapshot, aof) = (WorkerSnapshot::new(), AofProgress::new(Arc::clone(&shared)));
+        let snapshot = WorkerSnapshot::new();
+        let aof = AofProgress::new(Arc::clone(&shared));
         Persistence { shared, snapshot, aof, load: None }
     }
 
+    /// Returns this worker's part in the running snapshot.
     #[inline]
     pub fn snapshot(&self) -> &WorkerSnapshot<C> {
         &self.snapshot
@@ -155,11 +166,13 @@ impl<C> Persistence<C> {
         self.load.iter_mut().flat_map(LoadTarget::databases_mut)
     }
 
+    /// Returns this worker's view of the AOF.
     #[inline]
     pub fn aof(&self) -> &AofProgress {
         &self.aof
     }
 
+    /// Like [`Self::aof`], but mutable.
     #[inline]
     pub fn aof_mut(&mut self) -> &mut AofProgress {
         &mut self.aof
@@ -171,7 +184,8 @@ impl<C> Persistence<C> {
 pub fn configure_appender(cx: &impl Context) {
     let shared = &cx.persistence().shared;
     let Some(appender) = shared.append_only.appender() else { return };
-    // Read the settings under the lock, so that the later of two workers wins.
+    // Two workers may get here at once, and the one with stale settings could finish last. So the
+    // settings are read and applied under one lock.
     let snapshot = lock(&shared.snapshot);
     let persistence = &shared.config.current().persistence;
     let is_busy = snapshot.schedule.is_busy();

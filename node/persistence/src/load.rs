@@ -66,6 +66,7 @@ pub fn try_begin_load(cx: &impl Context) -> Option<LoadGuard> {
 }
 
 impl LoadGuard {
+    /// Returns the ID of the load, for [`drop_load`].
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -125,12 +126,19 @@ const SMALL_VALUE_BYTES: usize = 256;
 /// workers.
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
+/// While `key-load-delay` pauses a load, it checks this often whether it may continue.
+const PAUSE_MS: u64 = 10;
+
 /// The position in the replication stream that an RDB records.
 #[derive(Clone, Debug, Default)]
 pub struct StreamPosition {
+    /// The replication ID of the stream.
     pub replid: Option<Replid>,
+    /// The offset in the stream up to which the RDB has the writes.
     pub offset: Option<u64>,
+    /// The database that the stream has selected at that offset.
     pub database: Option<u32>,
+    /// The summary of the log up to that offset, which a synchronous member needs.
     pub log_summary: Option<LogSummary>,
     /// Whether the data has changes that the stream up to this position lacks.
     pub has_diverged: bool,
@@ -151,7 +159,7 @@ impl StreamPosition {
         history.load_filter_defaults(self.filter_defaults.unwrap_or_default());
     }
 
-    /// Returns the doubts about those commands.
+    /// Returns the doubts about the commands that follow the RDB in a file.
     pub fn doubts(&self) -> Doubts {
         self.aof_writer().map(Doubts::of_redis_json).unwrap_or_default()
     }
@@ -181,6 +189,7 @@ pub(crate) fn known_dialect(name: &[u8]) -> Result<Dialect, PersistenceError> {
 /// The purpose of one pass over an RDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadPass {
+    /// Loads an RDB that has not been verified.
     Load,
     /// Only validates the RDB, without storing anything.
     Verify,
@@ -202,15 +211,17 @@ pub struct Loader {
     drops_expired: bool,
     /// Only validate the RDB, without storing anything.
     verifies_only: bool,
+    /// The position that the RDB's auxiliary fields have named so far.
     pub position: StreamPosition,
     /// The length of the RDB in bytes, from when its end is found until [`Loader::take_end`].
     ended: Option<u64>,
     pace: Pace,
     /// The load is paused to honour `key-load-delay`.
     is_paused: bool,
-    /// The last feed found the node short of room.
+    /// Whether the last feed left the node short of memory, so that values must become cold before
+    /// more are loaded.
     awaits_room: bool,
-    /// The keys of the current feed, which the shared counter lacks.
+    /// The keys of the current feed, which are added to the shared counter at its end.
     uncounted_keys: u64,
 }
 
@@ -238,6 +249,8 @@ impl StreamPosition {
 }
 
 impl Loader {
+    /// Starts a pass over an RDB. Unless it only verifies, every worker gets new, empty databases.
+    /// `drops_expired` skips expired keys, unless the RDB has a replication offset.
     pub fn new(
         cx: &mut impl Context,
         load_guard: &LoadGuard,
@@ -296,13 +309,15 @@ impl Loader {
     pub async fn pause(&mut self, cx: &Handle<impl Context>) -> bool {
         self.keep_pace(cx.borrow().config().persistence.key_load_delay);
         if self.is_paused {
-            sleep_ms(cx, 10).await;
+            sleep_ms(cx, PAUSE_MS).await;
         }
         self.is_paused
     }
 
+    /// Returns a handle to wait on if the workers are behind or the node is short of room.
     pub fn in_flight_if_full(&self) -> Option<InFlight> {
-        (self.in_flight.is_full() || self.awaits_room).then(|| self.in_flight.clone())
+        let must_wait = self.in_flight.is_full() || self.awaits_room;
+        if must_wait { Some(self.in_flight.clone()) } else { None }
     }
 
     /// Notes that [`InFlight::wait`] has returned.
@@ -455,9 +470,10 @@ impl Loader {
         }
         let has_expired =
             self.drops_expired && entry.expire_at.is_some_and(|at| cx.now().wall_ms > at);
-        match has_expired {
-            true => _ = cx.persistence().shared.loading.keys_expired.fetch_add(1, Relaxed),
-            false => self.uncounted_keys += 1,
+        if has_expired {
+            cx.persistence().shared.loading.keys_expired.fetch_add(1, Relaxed);
+        } else {
+            self.uncounted_keys += 1;
         }
         if has_expired && !self.position.is_known() {
             return;
@@ -473,7 +489,8 @@ impl Loader {
             StoredValue::Integer(_) | StoredValue::Collection(_) => true,
         };
         if owner == cx.id() && !is_small {
-            // Of two entries with the same key, the later one must win.
+            // The pending batch may have an earlier entry with the same key, which must not
+            // overwrite this one. So that batch is inserted first.
             self.send(cx, owner);
             let target = cx.persistence_mut().load.as_mut().expect("a load is in progress");
             let key = target.databases[0].hasher().key(&entry.key);
@@ -505,7 +522,8 @@ impl Loader {
             access,
         });
         if batch.bytes.len() + batch.owned_bytes >= BATCH_BYTES {
-            let (bytes, entries) = (batch.bytes.capacity(), batch.entries.capacity());
+            let bytes = batch.bytes.capacity();
+            let entries = batch.entries.capacity();
             self.send(cx, owner);
             // The next batch is likely to be similar, and would otherwise be copied as it grows.
             self.batches[owner].bytes.reserve(bytes);
@@ -524,14 +542,17 @@ impl Loader {
         }
         let bytes = batch.bytes.len() + batch.owned_bytes;
         self.in_flight.0.fetch_add(bytes, Relaxed);
-        let (reader, number, in_flight) = (cx.id(), self.number, self.in_flight.clone());
+        let reader = cx.id();
+        let number = self.number;
+        let in_flight = self.in_flight.clone();
         cx.post(owner, move |cx| {
             if let Some(target) =
                 cx.persistence_mut().load.as_mut().filter(|target| target.number == number)
             {
                 target.insert_all(batch);
             }
-            // On that worker, so that it checks its conditions afterwards.
+            // The loader's worker may be asleep, waiting for room. Subtracting there wakes it and
+            // makes it check again.
             cx.post(reader, move |_| _ = in_flight.0.fetch_sub(bytes, Relaxed));
         });
     }
@@ -550,7 +571,8 @@ impl LoadTarget {
         expire_at: Option<i64>,
         access: u32,
     ) {
-        let (database, key) = (&mut self.databases[database], hashed.bytes);
+        let database = &mut self.databases[database];
+        let key = hashed.bytes;
         let entry = match value {
             StoredValue::String(Cow::Borrowed(bytes)) => {
                 OwnedEntry::string(key, bytes, expire_at, access)
@@ -571,16 +593,18 @@ impl LoadTarget {
     fn insert_all(&mut self, batch: LoadBatch) {
         /// The entries between the prefetch of a table, that of its bucket, and the insertion.
         const APART: usize = 8;
-        let (hasher, mut rest) = (self.databases[0].hasher(), &batch.bytes[..]);
+        let hasher = self.databases[0].hasher();
+        let mut rest = &batch.bytes[..];
         let hash = |entry: &BatchEntry| {
             let value_bytes = if let BatchValue::String(bytes) = entry.value { bytes } else { 0 };
-            let (key, value);
-            (key, rest) = rest.split_at(entry.key_bytes as usize);
-            (value, rest) = rest.split_at(value_bytes as usize);
+            let (key, after_key) = rest.split_at(entry.key_bytes as usize);
+            let (value, after_value) = after_key.split_at(value_bytes as usize);
+            rest = after_value;
             (entry.database as usize, hasher.key(key), value)
         };
         let keys: Vec<_> = batch.entries.iter().map(hash).collect();
-        let (_scope, guard) = (Scope::data(), self.databases[0].epoch_guard());
+        let _scope = Scope::data();
+        let guard = self.databases[0].epoch_guard();
         for (at, entry) in batch.entries.into_iter().enumerate() {
             if let Some((database, key, _)) = keys.get(at + 2 * APART) {
                 self.databases[*database].prefetch_table(key, false);
@@ -603,6 +627,7 @@ impl LoadTarget {
 /// How to handle duplicate keys in an RDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duplicates {
+    /// A duplicate key fails the load.
     Refuse,
     /// Of duplicate keys in an RDB, the later value wins. Used when the old data is already gone.
     KeepLast,

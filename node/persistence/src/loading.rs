@@ -45,15 +45,20 @@ impl PersistenceShared {
         self.set_loading_mode(mode);
     }
 
-    /// Starts the hold of a load, [`Cause::Loading`] or [`Cause::AsyncLoading`], and ends the other.
+    /// Starts the hold of a load, [`Cause::Loading`] or [`Cause::AsyncLoading`], and ends the
+    /// other.
     pub fn set_loading_mode(&self, mode: Option<Cause>) {
         let restrictions = &self.history.restrictions;
-        mode.inspect(|cause| restrictions.set(*cause, true));
+        // The new hold starts first, so that no command slips in between the two.
+        if let Some(cause) = mode {
+            restrictions.set(cause, true);
+        }
         for cause in [Cause::Loading, Cause::AsyncLoading] {
             restrictions.set(cause, mode == Some(cause));
         }
     }
 
+    /// Returns the cause of the running load's hold, if there is one.
     #[inline]
     pub fn loading_mode(&self) -> Option<Cause> {
         self.history.restrictions.causes().forbidding(Actions::LOADED_DATA | Actions::FINAL_DATA)

@@ -13,10 +13,12 @@ pub struct Pace {
 }
 
 impl Pace {
+    /// Starts to count keys from the current time.
     pub fn begin() -> Pace {
         Pace { began_us: ringfort_net::clock::monotonic_us(), keys: 0 }
     }
 
+    /// Counts `keys` more keys as processed.
     pub fn count(&mut self, keys: u64) {
         self.keys += keys;
     }

@@ -17,6 +17,7 @@ const THREAD_NAME: &str = "ringfort-read";
 /// The number of compressed bytes read from the file at a time.
 const READ_BYTES: usize = 256 << 10;
 
+/// A read-ahead reader of an RDB file, which may be compressed.
 pub struct RdbSource {
     file: Arc<File>,
     waker: Waker,

@@ -123,7 +123,7 @@ pub async fn load_snapshot(
 ) -> Result<(), PersistenceError> {
     let path = PathBuf::from(cx.borrow().config().persistence.dbfilename.to_string());
     let shared = Arc::clone(&cx.borrow().persistence().shared);
-    let follows = shared.history.is_replica();
+    let is_replica = shared.history.is_replica();
     let metadata = match std::fs::metadata(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         // After any other error the file may exist, and the next save would replace it.
@@ -135,7 +135,7 @@ pub async fn load_snapshot(
     shared.loading.total_bytes.store(metadata.len(), Relaxed);
     let file = open(cx, &path).await.map_err(at_fault)?;
     let (position, end) =
-        read_file(cx, &file, load_guard, !follows, LoadPass::Load).await.map_err(at_fault)?;
+        read_file(cx, &file, load_guard, !is_replica, LoadPass::Load).await.map_err(at_fault)?;
     let stored =
         blocking_io(cx, move || append_only::checksum::stored_in_rdb(&file, end.offset)).await;
     let has_checksum =
@@ -152,7 +152,7 @@ pub async fn load_snapshot(
             }
             return;
         }
-        shared.history.update(|it| it.mark_whole());
+        shared.history.update(|history| history.mark_whole());
         ringfort_server::notice!(
             "The RDB has no checksum, so an edit would go unnoticed. Its replication offset is \
              ignored, and replication resumes with a full sync"
@@ -160,7 +160,8 @@ pub async fn load_snapshot(
     })
     .await
     .map_err(at_fault)?;
-    // Enable logging before clients are served and before any key expires.
+    // A write or an expiry that the log lacks would never reach the replicas that resume from it.
+    // So logging starts before clients are served and before any key expires.
     let locked = lock_all(cx).await;
     locked.on_all_workers(cx, log_own_writes).await;
     locked.release(cx);

@@ -7,8 +7,10 @@ use ringfort_replication::append_only::{AofFileKind, Manifest, ManifestEntry};
 use ringfort_server::os_error_text;
 use ringfort_sort::ColdSort;
 
+/// The location and the names of an AOF's files.
 #[derive(Clone, Debug)]
 pub struct AofLayout {
+    /// The directory that has the manifest and the files that it lists.
     pub directory: PathBuf,
     /// The value of `appendfilename`, which is the prefix of all AOF file names.
     pub file: String,
@@ -18,7 +20,9 @@ pub struct AofLayout {
 
 /// A file that the AOF manifest lists as a base or incremental file.
 pub struct ListedFile {
+    /// The file's line in the manifest.
     pub entry: ManifestEntry,
+    /// Where the file is. A single-file AOF may still be outside the directory.
     pub path: PathBuf,
     /// Whether no later AOF file depends on this one. Only such a file may have an incomplete end
     /// after a crash.
@@ -28,16 +32,19 @@ pub struct ListedFile {
 }
 
 impl AofLayout {
+    /// Returns the layout of the AOF whose manifest is at `path`.
     pub fn of_manifest(path: &Path) -> AofLayout {
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();
         let file = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         AofLayout { legacy_path: directory.join("..").join(&file), directory, file }
     }
 
+    /// Returns the path of the file `name` in the AOF directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
+    /// Returns the path of the manifest, which may not exist.
     pub fn manifest_path(&self) -> PathBuf {
         self.path(&format!("{}.manifest", self.file))
     }
@@ -49,6 +56,7 @@ impl AofLayout {
         self.path(&format!("temp-{}.rewrite", self.file))
     }
 
+    /// Reads the journal of a rewrite. It is empty if its file is missing or invalid.
     pub fn journal(&self) -> Manifest {
         let text = fs::read(self.journal_path()).unwrap_or_default();
         Manifest::parse(&text).unwrap_or_default()
@@ -74,7 +82,7 @@ impl AofLayout {
             ListedFile { entry: entry.clone(), path, is_last: false, bytes }
         };
         let mut files: Vec<ListedFile> = manifest.files().map(list).collect();
-        // A missing file may have held data.
+        // A file that cannot be read may have held data, so it counts as not empty.
         let sizes: Vec<u64> = files.iter().map(|file| file.bytes.clone().unwrap_or(1)).collect();
         for (at, file) in files.iter_mut().enumerate() {
             file.is_last = file.entry.is_last(&sizes[at + 1..]);
@@ -126,7 +134,8 @@ impl AofLayout {
     /// Whether the AOF directory has a non-empty file with this name, which creating a new file
     /// would destroy.
     pub fn holds_data(&self, name: &str) -> bool {
-        fs::symlink_metadata(self.path(name)).is_ok_and(|it| !it.is_dir() && it.len() > 0)
+        let metadata = fs::symlink_metadata(self.path(name));
+        metadata.is_ok_and(|metadata| !metadata.is_dir() && metadata.len() > 0)
     }
 }
 
@@ -158,9 +167,10 @@ pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
 /// compression suffix. Returns `None` for any other name.
 pub fn appendfilename_of(name: &str) -> Option<&str> {
     let name = without_compression_suffix(name);
-    let stem = [".base.rdb", ".base.aof", ".incr.aof"].iter().find_map(|it| name.strip_suffix(it));
+    let suffixes = [".base.rdb", ".base.aof", ".incr.aof"];
+    let stem = suffixes.iter().find_map(|suffix| name.strip_suffix(suffix));
     let (file, sequence) = stem?.rsplit_once('.')?;
-    sequence.parse::<u64>().is_ok().then_some(file)
+    if sequence.parse::<u64>().is_ok() { Some(file) } else { None }
 }
 
 fn without_compression_suffix(name: &str) -> &str {

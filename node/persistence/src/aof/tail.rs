@@ -11,8 +11,10 @@ use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::scan::{TAIL_PIECE_BYTES_MIN, Tail};
 use ringfort_server::os_error_text;
 
+/// The number of bytes of the tail that are read at a time.
 const PIECE_BYTES: u64 = 64 << 10;
 
+/// Returns the kind of damage in the bytes `range` of `file`. Fails if they cannot be read.
 pub fn diagnose(file: &File, range: Range<u64>) -> io::Result<TailDamage> {
     let mut error = None;
     let window = Window { file, range, at: 0, piece: Vec::new(), error: &mut error };

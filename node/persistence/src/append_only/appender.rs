@@ -31,9 +31,13 @@ const DELAYED_US: u64 = 2_000_000;
 /// own write to the writer thread and holds back its replies.
 const SPIN_US: u64 = 20;
 
+/// Stands for `None` in an atomic log offset.
+const NO_OFFSET: u64 = u64::MAX;
+
 /// Returns the position at the end of the log, if this node is a complete synchronous member.
 pub type CheckpointSource = Arc<dyn Fn() -> Option<Checkpoint> + Send + Sync>;
 
+/// Copies the replication log to the AOF, and tracks how much of it is written and synced.
 pub struct Appender {
     checkpoints: CheckpointSource,
     log: Arc<Log>,
@@ -53,7 +57,7 @@ pub struct Appender {
     is_stamped: AtomicBool,
     writer: HelperThread,
     syncer: HelperThread,
-    pub(super) gather: GroupCommit,
+    pub(super) group_commit: GroupCommit,
     workers: Vec<Waker>,
     /// A bitmap of the workers to wake when the AOF advances or fails. The highest bit represents
     /// all workers from that index up.
@@ -70,6 +74,7 @@ pub struct AppenderStats {
     pub open_bytes: AtomicU64,
     /// The total size of the AOF's base file and its earlier incremental files.
     pub closed_bytes: AtomicU64,
+    /// The number of fsyncs that were slow, for `aof_delayed_fsync`.
     pub delayed_syncs: AtomicU64,
     /// The durations of the slowest AOF writes since they were last taken: of those that began
     /// during an fsync, during a snapshot, and during neither.
@@ -107,7 +112,7 @@ impl AppenderStats {
     }
 }
 
-/// A copy of the [`WriterStatus`] that workers read without a lock. `u64::MAX` stands for `None`.
+/// A copy of the [`WriterStatus`] that workers read without a lock.
 #[derive(Default)]
 struct PublishedStatus {
     written: AtomicU64,
@@ -121,10 +126,10 @@ struct PublishedStatus {
 impl PublishedStatus {
     fn set(&self, status: WriterStatus) {
         self.written.store(status.written, Release);
-        self.closed_at.store(status.closed_at.unwrap_or(u64::MAX), SeqCst);
+        self.closed_at.store(status.closed_at.unwrap_or(NO_OFFSET), SeqCst);
         self.route.store(status.route as u8, Release);
         self.stored.store(status.durability.stored, Release);
-        self.synced.store(status.durability.synced.unwrap_or(u64::MAX), Release);
+        self.synced.store(status.durability.synced.unwrap_or(NO_OFFSET), Release);
         self.is_stuck.store(status.durability.is_stuck, Release);
     }
 }
@@ -151,7 +156,9 @@ impl HelperThread {
         if !self.is_called.swap(true, SeqCst) {
             // A thread that has not registered yet sees the call in its first step.
             fence(SeqCst);
-            self.thread.get().inspect(|thread| thread.unpark());
+            if let Some(thread) = self.thread.get() {
+                thread.unpark();
+            }
         }
     }
 
@@ -178,8 +185,8 @@ impl HelperThread {
 /// The methods of the AOF appender that workers may call.
 impl Appender {
     /// Creates the AOF appender, which copies `log` to `output`, and starts its threads. `workers`
-    /// are woken when the AOF advances, and `notify` is called when it starts or stops failing. Fails
-    /// if a thread cannot be spawned.
+    /// are woken when the AOF advances, and `notify` is called when it starts or stops failing.
+    /// Fails if a thread cannot be spawned.
     pub(super) fn start(
         log: Arc<Log>,
         checkpoints: CheckpointSource,
@@ -204,7 +211,7 @@ impl Appender {
             is_stamped: false.into(),
             writer: HelperThread::default(),
             syncer: HelperThread::default(),
-            gather: GroupCommit::default(),
+            group_commit: GroupCommit::default(),
             workers,
             waiting: 0.into(),
             notify,
@@ -219,8 +226,8 @@ impl Appender {
             let own = Arc::clone(&appender);
             blocking::spawn(name, move || run(&own)).inspect_err(|_| appender.close())
         };
-        start("ringfort-aof", |it| it.writer.run(|| it.step_writer()))?;
-        start("ringfort-sync", |it| it.syncer.run(|| it.step_syncer()))?;
+        start("ringfort-aof", |own| own.writer.run(|| own.step_writer()))?;
+        start("ringfort-sync", |own| own.syncer.run(|| own.step_syncer()))?;
         Ok(appender)
     }
 
@@ -311,7 +318,10 @@ impl Appender {
     }
 
     pub(super) fn synced(&self) -> Option<u64> {
-        Some(self.status.synced.load(Acquire)).filter(|synced| *synced != u64::MAX)
+        match self.status.synced.load(Acquire) {
+            NO_OFFSET => None,
+            synced => Some(synced),
+        }
     }
 
     pub(super) fn unwritten_bytes(&self) -> u64 {
@@ -330,10 +340,12 @@ impl Appender {
         self.stats.closed_bytes.load(Relaxed) + self.stats.open_bytes.load(Relaxed)
     }
 
+    /// Returns whether a preallocation, write or fsync has failed, and the AOF has not recovered.
     pub fn is_failing(&self) -> bool {
         lock(&self.machine).failure().is_some()
     }
 
+    /// Returns whether an fsync is running.
     pub fn is_syncing(&self) -> bool {
         lock(&self.machine).is_syncing()
     }
@@ -391,16 +403,20 @@ impl Appender {
     /// may append faster than this can write.
     fn write(&self, output: &mut Option<IncrementWriter>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
-        let (began_us, slowest_us) = (monotonic_us(), self.stats.slowest_write_us());
+        let began_us = monotonic_us();
+        let slowest_us = self.stats.slowest_write_us();
         let checkpoint = (self.checkpoints)();
         let end =
             checkpoint.as_ref().map_or_else(|| self.log.end(), |checkpoint| checkpoint.offset);
-        // After the AOF is closed, the log may continue with other data.
+        // After the AOF is closed, the log may continue with other data. Neither that data nor a
+        // checkpoint that covers it belongs in these files.
         let closed_at = self.status.closed_at.load(SeqCst);
-        let (checkpoint, mut reached) = (checkpoint.filter(|_| closed_at == u64::MAX), 0);
+        let checkpoint = if closed_at == NO_OFFSET { checkpoint } else { None };
+        let mut reached = 0;
         let written =
             self.write_increments(output, end.min(closed_at), checkpoint.as_ref(), &mut reached);
-        // A member acknowledges nothing beyond its last checkpoint.
+        // After a crash, a synchronous member knows only the offset of the last checkpoint in its
+        // AOF. So it must not acknowledge a later one, even if those commands are in the file.
         if checkpoint.is_some() {
             reached = if written.is_ok() { end } else { 0 };
         }
@@ -428,7 +444,10 @@ impl Appender {
             // next file repeats them.
             let snapshot_point = lock(&self.next).front().map(IncrementWriter::offset);
             let bytes_before = output.file_bytes;
-            let (end, checkpoint) = snapshot_point.map_or((end, checkpoint), |point| (point, None));
+            let (end, checkpoint) = match snapshot_point {
+                Some(point) => (point, None),
+                None => (end, checkpoint),
+            };
             let written = output.write(&self.log, &self.substitutes, end, now_s, checkpoint);
             self.stats.open_bytes.store(output.file_bytes, Relaxed);
             let mut unsynced = lock(&self.unsynced);
@@ -450,7 +469,8 @@ impl Appender {
     /// there is none.
     fn take_next(&self, output: &mut IncrementWriter) -> bool {
         let Some(mut next) = lock(&self.next).pop_front() else { return false };
-        (next.checksum_before, next.room_bytes) = (output.checksum(), output.room_bytes);
+        next.checksum_before = output.checksum();
+        next.room_bytes = output.room_bytes;
         self.stats.closed_bytes.fetch_add(self.stats.open_bytes.swap(0, Relaxed), Relaxed);
         std::mem::replace(output, next).end();
         // A rewrite has covered whatever the previous file lacks.
@@ -533,7 +553,9 @@ impl Appender {
             WriterStep::Commit => self.commit(),
             WriterStep::Finish => {
                 let _ = self.flush();
-                lock(&self.output).take().into_iter().for_each(IncrementWriter::end);
+                if let Some(output) = lock(&self.output).take() {
+                    output.end();
+                }
                 return ControlFlow::Break(());
             }
         }
@@ -541,11 +563,11 @@ impl Appender {
     }
 
     fn commit(&self) {
-        self.gather.gather();
+        self.group_commit.gather();
         let began_us = monotonic_us();
         let _ = self.flush();
         let took_us = monotonic_us() - began_us;
-        self.gather.note_took(took_us);
+        self.group_commit.note_took(took_us);
         self.stats.slowest_sync_us.fetch_max(took_us, Relaxed);
     }
 
@@ -584,6 +606,8 @@ fn now_ms() -> u64 {
     monotonic_us() / 1000
 }
 
+/// Returns the bit of `worker` in the bitmap of waiting workers.
 fn bit(worker: usize) -> u64 {
-    1 << worker.min(63)
+    const HIGHEST_BIT: usize = u64::BITS as usize - 1;
+    1 << worker.min(HIGHEST_BIT)
 }

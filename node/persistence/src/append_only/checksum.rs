@@ -15,6 +15,9 @@ use std::os::unix::fs::FileExt;
 use ringfort_replication::rdb::envelope;
 use ringfort_store::rdb::crc64;
 
+/// The length of the CRC-64 at the end of an RDB.
+const CHECKSUM_BYTES: usize = 8;
+
 /// Reads the checksum stored in the RDB that ends at offset `end`. Returns `None` if it was saved
 /// with `rdbchecksum no`, or is compressed.
 pub fn stored_in_rdb(file: &File, end: u64) -> io::Result<Option<u64>> {
@@ -23,15 +26,18 @@ pub fn stored_in_rdb(file: &File, end: u64) -> io::Result<Option<u64>> {
     if envelope::is_compressed(&head) {
         return Ok(None);
     }
-    let mut stored = [0; 8];
-    file.read_exact_at(&mut stored, end.saturating_sub(8))?;
+    let mut stored = [0; CHECKSUM_BYTES];
+    file.read_exact_at(&mut stored, end.saturating_sub(CHECKSUM_BYTES as u64))?;
     Ok(Some(u64::from_le_bytes(stored)).filter(|stored| *stored != 0))
 }
 
+/// Returns the checksum of the RDB that ends at offset `end`: the stored one, or else the CRC of
+/// its bytes.
 pub fn of_rdb(file: &File, end: u64) -> io::Result<u64> {
     stored_in_rdb(file, end)?.map_or_else(|| extend(0, file, 0..end), Ok)
 }
 
+/// Extends `checksum` over the bytes `range` of `file`.
 pub fn extend(mut checksum: u64, file: &File, mut range: Range<u64>) -> io::Result<u64> {
     const PIECE_BYTES: u64 = 256 << 10;
     let mut buffer = vec![0; PIECE_BYTES as usize];

@@ -28,8 +28,10 @@ use crate::{Context, PersistenceError};
 /// `CONFIG SET dir` there are several, until a rewrite has moved the AOF.
 pub(super) type LockedDirectories = Mutex<HashMap<(u64, u64), File>>;
 
+/// Creates, locks and deletes the files of this node's AOF.
 #[derive(Clone, Debug)]
 pub struct AofDirectory {
+    /// The location and the names of the files.
     pub layout: AofLayout,
     /// The absolute paths of the AOF files that this process has loaded or written; see
     /// [`AppendOnly::known_files`](super::AppendOnly).
@@ -38,6 +40,7 @@ pub struct AofDirectory {
 }
 
 impl AofDirectory {
+    /// Returns the directory that the worker's configuration names. This does no I/O.
     pub fn of(cx: &impl Context) -> AofDirectory {
         let persistence = &cx.config().persistence;
         let file = persistence.appendfilename.to_string();
@@ -83,6 +86,7 @@ impl AofDirectory {
         lock(&self.locked).retain(|id, _| *id == (metadata.dev(), metadata.ino()));
     }
 
+    /// Returns the path of the file `name` in the AOF directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.layout.path(name)
     }
@@ -197,6 +201,7 @@ impl AofDirectory {
         lock(&self.known_files).insert(self.absolute_path(entry));
     }
 
+    /// Returns whether this process has loaded or written this AOF file.
     pub fn is_known(&self, entry: &ManifestEntry) -> bool {
         lock(&self.known_files).contains(&self.absolute_path(entry))
     }
@@ -242,7 +247,7 @@ impl AofDirectory {
     /// those files must not become history, which is deleted.
     pub fn preserve_unknown(&self, manifest: &Manifest) -> io::Result<Vec<ManifestEntry>> {
         let is_unknown =
-            |it: &&ManifestEntry| !self.is_known(it) && self.layout.holds_data(&it.name);
+            |entry: &&ManifestEntry| !self.is_known(entry) && self.layout.holds_data(&entry.name);
         let unknown: Vec<ManifestEntry> = manifest.files().filter(is_unknown).cloned().collect();
         if !unknown.is_empty() {
             let path = self.layout.manifest_path();
@@ -287,7 +292,8 @@ impl AofDirectory {
         let mut file = File::create(temporary.path())?;
         file.write_all(now_s.map(scan::stamp).unwrap_or_default().as_bytes())?;
         let mut transcript = RdbToCommands::new(builder);
-        let (mut written, mut unsynced_bytes) = (Ok(()), 0);
+        let mut written = Ok(());
+        let mut unsynced_bytes = 0;
         loop {
             let bytes = snapshot.fill_buf()?;
             if bytes.is_empty() {
@@ -316,9 +322,11 @@ impl AofDirectory {
         rename(temporary.path(), &self.path(&base.name))
     }
 
+    /// Returns the total size of `files`. A missing file counts as empty.
     pub fn bytes<'e>(&self, files: impl IntoIterator<Item = &'e ManifestEntry>) -> u64 {
-        let bytes =
-            |entry: &ManifestEntry| fs::metadata(self.path(&entry.name)).map_or(0, |it| it.len());
+        let bytes = |entry: &ManifestEntry| {
+            fs::metadata(self.path(&entry.name)).map_or(0, |metadata| metadata.len())
+        };
         files.into_iter().map(bytes).sum()
     }
 
@@ -350,10 +358,12 @@ fn write_synced(path: &Path, manifest: &Manifest) -> io::Result<()> {
 pub struct Temporary(PathBuf);
 
 impl Temporary {
+    /// Chooses a name in the working directory, without creating the file.
     pub fn new() -> Temporary {
         Temporary(temporary_files::name())
     }
 
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.0
     }

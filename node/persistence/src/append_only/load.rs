@@ -92,7 +92,7 @@ pub async fn reload(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
     let dialect = shared.history.identity().log_dialect();
     shared.history.update(|history| StreamPosition::default().describe_to(history));
     let result = reload_files(cx, &load_guard, &directory).await;
-    shared.history.update(|it| it.restore_dialect(dialect));
+    shared.history.update(|history| history.restore_dialect(dialect));
     adopt_dialect(&mut *cx.borrow_mut());
     let locked = lock_all(cx).await;
     locked.on_all_workers(cx, log_own_writes).await;
@@ -131,7 +131,8 @@ async fn load_all(
     manifest: &Manifest,
 ) -> Result<(LoadedFiles, Option<Checkpoint>), PersistenceError> {
     let files = {
-        let (layout, manifest) = (directory.layout.clone(), manifest.clone());
+        let layout = directory.layout.clone();
+        let manifest = manifest.clone();
         blocking_io(cx, move || Ok(layout.listed_files(&manifest))).await?
     };
     let total_bytes = files.iter().map(|file| file.bytes.clone()).sum::<Result<u64, _>>();
@@ -140,9 +141,11 @@ async fn load_all(
     })?;
     cx.borrow().persistence().shared.loading.total_bytes.store(total_bytes, Relaxed);
     replace_file_doubts(&*cx.borrow(), Doubts::empty());
-    let (mut loaded, mut checkpoints) = (LoadedFiles::default(), CheckpointReader::default());
+    let mut loaded = LoadedFiles::default();
+    let mut checkpoints = CheckpointReader::default();
     for file in &files {
-        let (started, entry) = (Instant::now(), &file.entry);
+        let started = Instant::now();
+        let entry = &file.entry;
         let one = load_one(cx, load_guard, file, loaded.checksum, &mut checkpoints).await;
         loaded = one.map_err(|error| PersistenceError::in_file(&file.path, error))?;
         let took_s = started.elapsed().as_secs_f64();
@@ -190,7 +193,8 @@ async fn load_one(
     let run = run_commands(cx, &file, from, checkpoints).await?;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     if run.whole_bytes < bytes {
-        let (file, range) = (Arc::clone(&file), run.broken_at..bytes);
+        let file = Arc::clone(&file);
+        let range = run.broken_at..bytes;
         match blocking_io(cx, move || tail::diagnose(&file, range)).await? {
             TailDamage::Torn if listed.is_last => {
                 truncate_tail(cx, &listed.path, &run, bytes).await?
@@ -288,8 +292,9 @@ async fn run_commands<C: Context>(
                 Ok(ScannedBytes::Annotation(bytes, line)) => {
                     if let Some(name) = line.as_deref().and_then(Dialect::name_in_annotation) {
                         let dialect = load::known_dialect(name)?;
-                        shared.history.update(|it| it.load_dialect(dialect));
-                        // Ringfort has written the rest.
+                        shared.history.update(|history| history.load_dialect(dialect));
+                        // Only Ringfort writes this annotation, so the doubts about the writer of
+                        // the base do not apply to the commands after it.
                         replace_file_doubts(&*cx.borrow(), Doubts::empty());
                     }
                     if let Some(values) = line.as_deref().and_then(FilterDefaults::in_annotation) {
@@ -314,7 +319,7 @@ async fn run_commands<C: Context>(
     result.map(|()| ReplayResult {
         whole_bytes: scanner.whole(),
         broken_at: fault.map_or(scanner.rest(), |fault| fault.offset),
-        place: place.filter(|_| scanner.is_whole()),
+        place: if scanner.is_whole() { place } else { None },
         in_transaction: scanner.in_transaction(),
     })
 }
@@ -370,6 +375,15 @@ async fn truncate_tail(
     Ok(())
 }
 
+/// The incremental file that startup appends to, and the sizes of the AOF's files.
+struct OpenedAof {
+    file: File,
+    /// The size of `file`.
+    open_bytes: u64,
+    base_bytes: u64,
+    total_bytes: u64,
+}
+
 /// Resumes writing the AOF after it was loaded at startup: deletes obsolete files, opens or creates
 /// the last incremental file, and starts the replication log and the appender. Replication resumes
 /// from the position in `loaded`, if any, and otherwise from a member's `checkpoint`.
@@ -396,37 +410,42 @@ async fn resume_appending(
         for increment in &manifest.increments {
             File::open(directory.path(&increment.name))?.sync_data()?;
         }
-        let bytes = (directory.bytes(&manifest.base), directory.bytes(manifest.files()));
+        let base_bytes = directory.bytes(&manifest.base);
+        let total_bytes = directory.bytes(manifest.files());
         if let Some(last) = manifest.increments.last() {
             ringfort_server::notice!("Appending to the AOF file {}", last.name);
-            return Ok((directory.reopen(last)?, bytes));
+            let (file, open_bytes) = directory.reopen(last)?;
+            return Ok(OpenedAof { file, open_bytes, base_bytes, total_bytes });
         }
         directory.skip_taken_names(&mut manifest);
         let first = manifest.add_increment(&directory.layout.file);
         let file = directory.create(&first)?;
         directory.write(&manifest)?;
         ringfort_server::notice!("Starting the new AOF file {}", first.name);
-        Ok(((file, 0), bytes))
+        Ok(OpenedAof { file, open_bytes: 0, base_bytes, total_bytes })
     };
-    let ((file, open_bytes), (base_bytes, bytes)) =
+    let OpenedAof { file, open_bytes, base_bytes, total_bytes } =
         blocking_io(cx, open).await.map_err(unwritable)?;
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     lock(&shared.append_only.rewrites).handle_base(base_bytes);
     // Locking all stripes also excludes a concurrent role change.
     let locked = lock_all(cx).await;
-    let checkpoint = checkpoint.filter(|_| cx.borrow().is_member());
+    let checkpoint = if cx.borrow().is_member() { checkpoint } else { None };
     match (loaded.place, &checkpoint) {
         (Some(place), _) => {
             resume_replication_at(&mut *cx.borrow_mut(), place.replid, place.offset, place.database)
         }
-        // The data may go beyond the checkpoint, so no other node shares this history.
+        // The data may include writes after the checkpoint. A partial resynchronization from there
+        // would apply them twice, so the log continues under an ID that no other node has.
         (None, Some(checkpoint)) => {
             let replid = ringfort_process::random::replid();
             resume_replication_at(&mut *cx.borrow_mut(), replid, checkpoint.offset, 0)
         }
         (None, None) => shared.history.start_log(),
     }
-    if let Some(checkpoint) = checkpoint.filter(|it| it.offset == shared.history.log.end()) {
+    if let Some(checkpoint) = checkpoint
+        && checkpoint.offset == shared.history.log.end()
+    {
         shared.append_only.loaded_checkpoint.get_or_init(|| checkpoint);
     }
     let reader = shared
@@ -440,7 +459,7 @@ async fn resume_appending(
     locked.on_all_workers(cx, log_own_writes).await;
     locked.release(cx);
     let appender = opened.map_err(unwritable)?;
-    appender.stats.closed_bytes.store(bytes - open_bytes, Relaxed);
+    appender.stats.closed_bytes.store(total_bytes - open_bytes, Relaxed);
     appender.note_base();
     Ok(())
 }

@@ -21,7 +21,7 @@ use crate::{Context, PersistenceError, snapshot};
 /// lags. Runs periodically on worker 0.
 pub fn watch_append_only<C: Context>(cx: &mut C) {
     let appender = cx.persistence().shared.append_only.appender();
-    for (event, took_us) in appender.iter().flat_map(|it| it.stats.take_latencies()) {
+    for (event, took_us) in appender.iter().flat_map(|appender| appender.stats.take_latencies()) {
         cx.note_latency(event, took_us);
     }
     let is_behind = appender.is_some_and(|appender| match appender.is_failing() {
@@ -35,9 +35,9 @@ pub fn watch_append_only<C: Context>(cx: &mut C) {
 }
 
 /// Starts or stops the AOF after `appendonly` has changed. `inside` means that this runs in a
-/// transaction, which a rewrite has to wait for. `turn` is the lock on configuration changes; it is
-/// released before any wait.
-pub async fn reconfigure<C: Context>(cx: &Handle<C>, inside: bool, turn: Change<Config>) {
+/// transaction, which a rewrite has to wait for. `change` is the lock on configuration changes; it
+/// is released before any wait.
+pub async fn reconfigure<C: Context>(cx: &Handle<C>, inside: bool, change: Change<Config>) {
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     let file = &shared.append_only;
     let is_wanted = cx.borrow().config().persistence.appendonly;
@@ -51,22 +51,25 @@ pub async fn reconfigure<C: Context>(cx: &Handle<C>, inside: bool, turn: Change<
     }
     let closed = file.close();
     let under_way = {
-        // The lock keeps the rewrite from ending, so that no other snapshot is cancelled.
+        // If the rewrite ended between the check and the cancellation, another snapshot could be
+        // cancelled instead. This lock keeps it from ending.
         let rewrites = lock(&file.rewrites);
-        rewrites.report().since_ms.inspect(|_| {
+        let since_ms = rewrites.report().since_ms;
+        if since_ms.is_some() {
             ringfort_server::notice!(
                 "{}: cancelling its snapshot",
                 log_text::AOF_REWRITE_CANCELLING
             );
             snapshot::cancel(&mut *cx.borrow_mut());
-        })
+        }
+        since_ms
     };
     if inside {
         return;
     }
     // The rewrite needs stripe locks to finish, and a transaction that holds them all may be
     // waiting to change the configuration.
-    drop(turn);
+    drop(change);
     // Flush before replying, because the client may then copy the files. A failure is logged.
     if let Some(closed) = closed {
         let _ = blocking_io(cx, move || closed.flush()).await;
@@ -177,12 +180,16 @@ pub async fn end(cx: &Handle<impl Context>) {
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     // Read these on the link's worker, so that a full sync cannot change them halfway.
     let last = on_worker(cx, 0, move |cx| {
-        let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+        let identity = shared.history.identity();
+        let replid = identity.replid();
+        let offset = shared.history.log.end();
+        drop(identity);
         let database = cx.stream().database as u32;
         // After its own writes or evictions, a replica's data matches no offset in the stream.
         let is_exact = !shared.history.has_diverged();
         let line = move |checksum| AofPosition { replid, offset, database, checksum }.line();
-        Some((shared.append_only.appender()?, is_exact.then_some(line)))
+        let line = if is_exact { Some(line) } else { None };
+        Some((shared.append_only.appender()?, line))
     });
     let Some((appender, line)) = last.await else { return };
     ringfort_server::notice!("Flushing the AOF to disk");

@@ -76,11 +76,13 @@ impl AppendOnly {
         AppendOnly { restrictions, ..AppendOnly::default() }
     }
 
-    /// Must be called once, before the workers start.
+    /// Sets where the appender gets a synchronous member's checkpoints. Call it once, before the
+    /// workers start. A second call panics.
     pub fn set_checkpoint_source(&self, source: CheckpointSource) {
         assert!(self.checkpoints.set(source).is_ok(), "the AOF has one source of checkpoints");
     }
 
+    /// Returns the last checkpoint of the AOF that startup loaded, if the log continues from there.
     pub fn loaded_checkpoint(&self) -> Option<&Checkpoint> {
         self.loaded_checkpoint.get()
     }
@@ -98,7 +100,9 @@ impl AppendOnly {
 
     /// With `appendfsync everysec`, starts the next fsync now, because a client waits for it.
     pub fn hurry(&self) {
-        self.appender().inspect(|appender| appender.hurry());
+        if let Some(appender) = self.appender() {
+            appender.hurry();
+        }
     }
 
     pub(crate) fn rewrite_report(&self) -> RewriteReport {

@@ -26,8 +26,14 @@ const ROOM_BYTES: u64 = 1 << 20;
 /// nearly full disk.
 const ROOM_BYTES_MIN: u64 = 16 << 10;
 
+/// On a nearly full disk, the room to preallocate is the free space divided by this number.
+const FREE_SPACE_DIVISOR: u64 = 8;
+
+/// Appends the replication log to one incremental AOF file.
 pub struct IncrementWriter {
+    /// The open file, which the appender also keeps until it has synced it.
     pub file: Arc<File>,
+    /// The size of the file.
     pub file_bytes: u64,
     /// The size that the AOF file can reach even if the disk is full, thanks to preallocation.
     reserved_bytes: u64,
@@ -95,8 +101,8 @@ impl IncrementWriter {
     }
 
     /// Writes the replication log to the AOF up to offset `end`, which must be a record boundary.
-    /// `now_s` is the timestamp to annotate, and `checkpoint` follows the data. After an error, the next
-    /// call continues with the unwritten data.
+    /// `now_s` is the timestamp to annotate, and `checkpoint` follows the data. After an error, the
+    /// next call continues with the unwritten data.
     pub fn write(
         &mut self,
         log: &Log,
@@ -163,9 +169,11 @@ impl IncrementWriter {
 
     fn next_piece(&mut self, log: &Log, substitutes: &Substitutes, end: u64) -> Option<Bytes> {
         let offset = self.reader.offset();
-        // The filter parses every command. It can be bypassed only from one boundary to another.
+        // The filter parses every command, which is needless where the log has only writes. Turning
+        // it on or off inside a command would confuse it, so that is decided only between parts.
         if offset >= self.part_end {
-            (self.part_end, self.is_filtered) = (end, offset < log.only_writes_from());
+            self.part_end = end;
+            self.is_filtered = offset < log.only_writes_from();
             if self.is_filtered {
                 if let Some(substitute) = substitutes.take_before(offset + 1) {
                     self.part_end = substitute.range.end;
@@ -174,6 +182,7 @@ impl IncrementWriter {
                         self.add(substitute.bytes);
                         return Some(Bytes::new());
                     }
+                    // Skip the bytes of the log that the substitute replaces.
                     while self.reader.read(self.reader.available(self.part_end) as usize).is_some()
                     {
                     }
@@ -207,7 +216,7 @@ pub fn affordable_room(file: &File) -> u64 {
     // Some file systems report no size.
     let disk = fstatvfs(file).ok().filter(|disk| disk.f_blocks > 0);
     let free_bytes = disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    (free_bytes / 8).clamp(ROOM_BYTES_MIN, ROOM_BYTES)
+    (free_bytes / FREE_SPACE_DIVISOR).clamp(ROOM_BYTES_MIN, ROOM_BYTES)
 }
 
 /// Preallocates twice `room_bytes` after `end` without changing the file's size, and returns the
@@ -246,10 +255,13 @@ mod tests {
             log.set_database(0);
             let file = File::from(memfd_create("aof", MemfdFlags::CLOEXEC).unwrap());
             let mut writer = IncrementWriter::new(file, 0, log.reader_at(0).unwrap());
-            let (mut expected, substitutes) = (Vec::new(), log.record_substitutes());
+            let mut expected = Vec::new();
+            let substitutes = log.record_substitutes();
             for (kind, bytes, writes_now) in steps {
-                let (before, value) = (log.end(), vec![b'v'; bytes]);
-                let [set, publish] = [&b"SET"[..], b"PUBLISH"].map(|it| command(&[it, b"k", &value]));
+                let before = log.end();
+                let value = vec![b'v'; bytes];
+                let set = command(&[b"SET", b"k", &value]);
+                let publish = command(&[b"PUBLISH", b"k", &value]);
                 match kind {
                     0 => _ = log.append_keyless(&publish),
                     1 => _ = log.append_transaction(1, [(0, &publish[..])].into_iter()),

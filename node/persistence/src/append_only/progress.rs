@@ -7,9 +7,12 @@ use ringfort_server::lock;
 use crate::append_only::Appender;
 use crate::{Context, PersistenceShared};
 
+/// One worker's view of the AOF. It caches the appender, so that an iteration needs no lock to find
+/// it.
 pub struct AofProgress {
     shared: Arc<PersistenceShared>,
-    /// The cached appender, or `None` without an AOF, and its [generation](super::AppendOnly::generation).
+    /// The cached appender, or `None` without an AOF, and its
+    /// [generation](super::AppendOnly::generation).
     appender: Option<Arc<Appender>>,
     generation: u64,
     /// The log's end at the last `store`. It covers all writes answered in this iteration.
@@ -22,8 +25,14 @@ pub struct AofProgress {
 
 impl AofProgress {
     pub(crate) fn new(shared: Arc<PersistenceShared>) -> AofProgress {
-        let (awaited, synced_seen) = (None, None);
-        AofProgress { shared, appender: None, generation: 0, log_end: 0, awaited, synced_seen }
+        AofProgress {
+            shared,
+            appender: None,
+            generation: 0,
+            log_end: 0,
+            awaited: None,
+            synced_seen: None,
+        }
     }
 
     /// Updates the cached appender. Returns whether it has changed.
@@ -33,7 +42,8 @@ impl AofProgress {
         let has_changed = self.generation != file.generation();
         if has_changed {
             let appender = lock(&file.appender);
-            (self.appender, self.generation) = (appender.clone(), file.generation());
+            self.appender = appender.clone();
+            self.generation = file.generation();
             self.synced_seen = None;
         }
         has_changed
@@ -44,14 +54,15 @@ impl AofProgress {
     pub fn store(&mut self) {
         if let Some(appender) = &self.appender {
             self.log_end = self.shared.history.log.written_end();
-            // The worker whose append is unfinished stores the rest.
+            // Another worker's unfinished append may hide the end of the log. That worker stores
+            // the rest once it has finished.
             appender.store(self.shared.history.log.readable_end());
         }
     }
 
     /// Returns the offset up to which writes may be acknowledged, which is any without an AOF.
     pub fn stored(&self) -> u64 {
-        self.appender.as_ref().map_or(u64::MAX, |it| it.stored())
+        self.appender.as_ref().map_or(u64::MAX, |appender| appender.stored())
     }
 
     /// Returns the offset that is synced, unless there is no AOF that a restart would load.
@@ -66,24 +77,31 @@ impl AofProgress {
     /// Returns the offset that this iteration's replies to writes must wait for, if any.
     #[inline]
     pub fn unstored_end(&self) -> Option<u64> {
-        (self.appender.as_ref()?.stored() < self.log_end).then_some(self.log_end)
+        let appender = self.appender.as_ref()?;
+        if appender.stored() < self.log_end { Some(self.log_end) } else { None }
     }
 
     /// Returns the error that keeps further writes from being stored, if any.
     pub fn failure(&self) -> Option<String> {
-        self.appender.as_ref().and_then(|it| it.failure().filter(|_| it.is_stuck()))
+        let appender = self.appender.as_ref()?;
+        let failure = appender.failure()?;
+        if appender.is_stuck() { Some(failure) } else { None }
     }
 
     /// Counts a reply that waits only for the AOF towards the next group commit.
     #[inline]
     pub fn note_held(&self) {
-        self.appender.iter().for_each(|it| it.gather.note_kept());
+        if let Some(appender) = &self.appender {
+            appender.group_commit.note_held();
+        }
     }
 
-    /// Returns whether new writes must wait for the AOF. If that is failing, they are refused instead.
+    /// Returns whether new writes must wait for the AOF. If that is failing, they are refused
+    /// instead.
     #[inline]
     pub fn delays_writes(&self) -> bool {
-        self.appender.as_ref().is_some_and(|it| it.is_far_behind() && !it.is_failing())
+        let Some(appender) = &self.appender else { return false };
+        appender.is_far_behind() && !appender.is_failing()
     }
 
     /// Returns whether the wait of a reply for offset `held` has ended, an awaited fsync has
@@ -110,10 +128,15 @@ impl AofProgress {
     /// Returns whether an awaited fsync has advanced since the last call.
     pub fn poll_synced(&mut self) -> bool {
         let synced = self.appender.as_ref().and_then(|appender| appender.synced());
-        let is_new =
-            self.awaited.is_some() && std::mem::replace(&mut self.synced_seen, synced) != synced;
-        self.awaited.take_if(|awaited| is_new && synced >= Some(*awaited));
-        is_new
+        let Some(awaited) = self.awaited else { return false };
+        if synced == self.synced_seen {
+            return false;
+        }
+        self.synced_seen = synced;
+        if synced >= Some(awaited) {
+            self.awaited = None;
+        }
+        true
     }
 }
 

@@ -35,7 +35,8 @@ pub fn start_rewrite(cx: &mut impl Context) -> bool {
     if is_data_partial(cx) || !snapshot::try_reserve(cx, Owner::Task) {
         return false;
     }
-    let (handle, rewrite) = (cx.task_handle(), Rewrite::begin(cx));
+    let handle = cx.task_handle();
+    let rewrite = Rewrite::begin(cx);
     cx.spawn(async move {
         // A failure is logged and shown in INFO.
         let _ = rewrite.run(&handle).await;
@@ -51,8 +52,10 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
     let persistence = &cx.config().persistence;
     let appender = file.appender();
     let may_repair = lock(&file.rewrites).may_repair(cx.now().mono_ms());
-    let is_unusable =
-        appender.as_ref().map_or(persistence.appendonly, |it| may_repair && it.needs_rewrite());
+    let is_unusable = match &appender {
+        Some(appender) => may_repair && appender.needs_rewrite(),
+        None => persistence.appendonly,
+    };
     if appender.is_none() || !cx.history().has_local_writes() {
         lock(&file.rewrites).forget_local_writes();
     } else if cx.history().take_new_local_write() {
@@ -64,14 +67,18 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
         percent: persistence.auto_aof_rewrite_percentage.into(),
     };
     let due = lock(&file.rewrites).due(is_unusable, bytes, limit, cx.now().mono_ms());
-    match due.filter(|_| start_rewrite(cx)) {
-        Some(RewriteReason::Growth { percent }) => {
+    let Some(reason) = due else { return };
+    if !start_rewrite(cx) {
+        return;
+    }
+    match reason {
+        RewriteReason::Growth { percent } => {
             ringfort_server::notice!("The AOF has grown by {percent}%, which triggers a rewrite");
         }
-        Some(RewriteReason::LocalWrites) => {
+        RewriteReason::LocalWrites => {
             ringfort_server::notice!("Rewriting the AOF, to store this replica's own writes");
         }
-        Some(RewriteReason::Needed) | None => {}
+        RewriteReason::Needed => {}
     }
 }
 
@@ -91,7 +98,9 @@ pub async fn begin_with(cx: &Handle<impl Context>, received: &Path) -> bool {
             let mut rewrites = lock(&shared.append_only.rewrites);
             rewrites.schedule(false);
             rewrites.handle_base(bytes);
-            rewrite.appender.inspect(|appender| appender.note_base());
+            if let Some(appender) = rewrite.appender {
+                appender.note_base();
+            }
             ringfort_server::notice!("The RDB file of the full sync is now the AOF's base");
             true
         }
@@ -131,7 +140,8 @@ impl Rewrite {
 
     fn new(cx: &impl Context) -> Rewrite {
         let file = &cx.persistence().shared.append_only;
-        let (generation, appender) = (file.generation(), file.appender());
+        let generation = file.generation();
+        let appender = file.appender();
         Rewrite {
             directory: AofDirectory::of(cx),
             is_logged: appender.is_some() || cx.config().persistence.appendonly,
@@ -154,11 +164,14 @@ impl Rewrite {
             file.close();
         }
         let was_preempted = lock(&shared.snapshot).schedule.was_preempted();
-        // Locked first, so that whoever sees the new base also sees the end of the rewrite.
+        // Another worker could otherwise see the new base while the rewrite still counts as
+        // running. So the lock is taken before the base is announced.
         let mut rewrites = lock(&file.rewrites);
         let outcome = match &result {
             Ok(bytes) => {
-                self.appender.inspect(|appender| appender.note_base());
+                if let Some(appender) = self.appender {
+                    appender.note_base();
+                }
                 ringfort_server::notice!("{}", log_text::AOF_REWRITE_FINISHED);
                 RewriteOutcome::Written { bytes: *bytes }
             }
@@ -200,8 +213,9 @@ impl Rewrite {
     ) -> Result<u64, PersistenceError> {
         let config = Arc::clone(cx.borrow().config());
         let is_rdb = config.persistence.aof_use_rdb_preamble;
-        let (directory, is_logged, appender) =
-            (self.directory.clone(), self.is_logged, self.appender.clone());
+        let directory = self.directory.clone();
+        let is_logged = self.is_logged;
+        let appender = self.appender.clone();
         let begun =
             blocking_io(cx, move || begin(&directory, is_rdb, is_logged, appender.as_deref()));
         let RewriteFiles { mut manifest, base, increment } = begun.await?;
@@ -216,7 +230,7 @@ impl Rewrite {
             None if is_rdb => snapshot::write_base(cx, path, is_logged, at_snapshot_point).await,
             None => write_commands(cx, &directory, &base, is_logged, at_snapshot_point).await,
         }?;
-        let appender = self.appender.clone().filter(|_| self.has_snapshot_point);
+        let appender = if self.has_snapshot_point { self.appender.clone() } else { None };
         let keeps_history = config.persistence.aof_disable_auto_gc;
         let finish = move || {
             let file = File::open(directory.path(&base.name))?;
@@ -228,10 +242,12 @@ impl Rewrite {
             directory.mark_known(&base);
             let unknown = directory.preserve_unknown(&manifest)?;
             manifest.replace(base, first.map_or(u64::MAX, |first| first.sequence));
-            manifest.history.retain(|entry| unknown.iter().all(|it| it.name != entry.name));
+            manifest.history.retain(|entry| unknown.iter().all(|kept| kept.name != entry.name));
             // If the flush fails, the appender rejects writes. The new base is still better than
             // the old files.
-            let _ = appender.as_ref().map(|appender| appender.flush());
+            if let Some(appender) = &appender {
+                let _ = appender.flush();
+            }
             directory.write(&manifest)?;
             if let Some(appender) = appender {
                 appender.rebase(base_bytes, base_checksum);
@@ -271,7 +287,8 @@ impl Rewrite {
         // A primary's log emits SELECT by itself. A replica's stream continues in its current
         // database.
         if let Some(database @ 1..) = database {
-            let (mut select, database) = (Vec::new(), database.to_string());
+            let database = database.to_string();
+            let mut select = Vec::new();
             write_command(&mut select, [b"SELECT", database.as_bytes()].into_iter());
             output.add(select);
         }
@@ -315,7 +332,8 @@ async fn write_commands<C: Context>(
     snapshot::write_base(cx, snapshot.path().to_owned(), is_logged, at_snapshot_point).await?;
     let builder = cx.borrow().keyspace().builder();
     let shared = Arc::clone(&cx.borrow().persistence().shared);
-    let (directory, base) = (directory.clone(), base.clone());
+    let directory = directory.clone();
+    let base = base.clone();
     let write = move || {
         let is_unwanted = || lock(&shared.snapshot).schedule.is_cancelled();
         directory.write_commands(&base, &snapshot, builder, now_s, is_unwanted)
@@ -351,8 +369,10 @@ fn begin(
         && manifest.increments.last().is_some_and(|last| directory.is_known(last));
     let base = manifest.next_base(&directory.layout.file, is_rdb);
     let increment = is_logged.then(|| manifest.add_increment(&directory.layout.file));
-    // A running appender stays in the new increment even if the rewrite fails.
-    directory.open_journal(&base, increment.as_ref().filter(|_| appender.is_none()))?;
+    // A failed rewrite deletes the files in its journal. A running appender stays in the new
+    // increment even then, so the journal names that file only if there is no appender yet.
+    let journaled_increment = if appender.is_none() { increment.as_ref() } else { None };
+    directory.open_journal(&base, journaled_increment)?;
     let Some(increment) = increment else {
         return Ok(RewriteFiles { manifest, base, increment: None });
     };

@@ -1,8 +1,10 @@
-//! Serializes the cold entries of a snapshot, without bringing their values back into the key space.
+//! Serializes the cold entries of a snapshot, without bringing their values back into the key
+//! space.
 //!
 //! The streamer first makes a **pass** over the tier's segments in the order of the file, and takes
 //! each record that an entry of the snapshot refers to. The other workers start their sweeps after
-//! that. The pass is only a shortcut: whichever cold entry a sweep or a write meets is read by itself.
+//! that. The pass is only a shortcut: a cold entry that a sweep or a write still meets gets a read
+//! of its own.
 
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_engine::cold::{Read, ReadAhead, Reads};
@@ -71,7 +73,8 @@ impl ColdEntries {
         of_pass.or(self.entries.first()).cloned()
     }
 
-    /// Serializes about `bytes_max` of the entries whose reads are done, and appends them to `parts`.
+    /// Serializes about `bytes_max` of the entries whose reads are done, and appends them to
+    /// `parts`.
     pub(super) fn serialize_read(
         &mut self,
         context: &DecodeContext,
@@ -86,8 +89,8 @@ impl ColdEntries {
         Ok(())
     }
 
-    /// Continues the pass for about `bytes_max`, and appends its entries to `parts`. Returns whether
-    /// it has made progress. It locks stripes, so call it under a guard.
+    /// Continues the pass for about `bytes_max`, and appends its entries to `parts`. Returns
+    /// whether it has made progress. It locks stripes, so call it under a guard.
     pub(super) fn continue_pass(
         &mut self,
         keyspace: &mut Keyspace,
@@ -112,11 +115,13 @@ impl ColdEntries {
                 continue;
             }
             let mut databases = keyspace.databases.iter_mut();
-            let Some(entry) = databases.find_map(|it| it.capture_record(&key, id)) else {
+            let Some(entry) = databases.find_map(|database| database.capture_record(&key, id))
+            else {
                 continue;
             };
             if parts.add(&entry, &content, &context).is_err() {
-                // Its own read fails in the same way, and reports that.
+                // The entry is already captured, so dropping it would lose a key silently. A read
+                // of its own fails in the same way, and fails the snapshot.
                 enqueue(&mut self.entries, entry);
             }
             if parts.bytes >= bytes_max {

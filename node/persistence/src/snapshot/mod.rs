@@ -1,7 +1,7 @@
 //! Takes snapshots for full syncs, SAVE and BGSAVE, one at a time and without forking.
 //!
-//! 1. **Wait.** Replicas that need a full sync are collected, and
-//!    all of them get the same snapshot.
+//! 1. **Wait.** Replicas that need a full sync are collected, and all of them get the same
+//!    snapshot.
 //! 2. **Snapshot point.** One worker, the *streamer*, briefly locks all stripes. Each worker starts
 //!    its part ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
 //!    FULLRESYNC. Clients are blocked only for this step, even during SAVE, which replies at the
@@ -20,9 +20,10 @@
 //! received.
 //!
 //! **Failure.** A failed sink is dropped. When none is left, the workers still finish the sweep
-//! without producing output, so that all entries have the same mark at the next snapshot point.
+//! without producing output. Otherwise the unvisited entries would keep the old phase bit, and the
+//! next snapshot would skip them.
 //!
-//! Only the files of SAVE and BGSAVE are compressed, if `rdbcompression` is set.
+//! `rdbcompression` applies to saves and AOF bases. A snapshot for replicas is not compressed.
 
 mod cold;
 mod point;
@@ -70,7 +71,8 @@ pub struct WorkerSnapshot<C> {
     /// A task has locked all stripes, and lets this worker read the ones it owns for the running
     /// snapshot.
     parked_ref: Option<ParkedRef>,
-    /// Set from the snapshot point until the producer's first turn, in which it sends these parts.
+    /// The parts that were captured before this worker's producer could send them. Set from the
+    /// snapshot point until the producer's first chunk.
     early_parts: Option<Vec<SnapshotPart>>,
     /// The number of snapshot files that are being written for this worker.
     open_files: usize,
@@ -131,13 +133,15 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
         cx.persistence_mut().snapshot.streamer = Some(Streamer { merger, sinks, done });
         cx.persistence_mut().snapshot.graphs = GraphParts::of(&point.indexes);
         drop(point.indexes);
-        let (streamer, credit) = (cx.id(), CREDIT_BYTES / workers as i64);
+        let streamer = cx.id();
+        let credit = CREDIT_BYTES / workers as i64;
         let has_pass = cx.cold_segments().is_some_and(|mut segments| segments.next().is_some());
         cx.post_all(move |cx| {
             let producer = Producer::new(cx, streamer, credit, has_pass);
             cx.persistence_mut().snapshot.producer = Some(producer);
         });
-        // Only now: if every sink fails at once, the workers must already have their producers.
+        // If every sink fails at once, the merger tells the workers to discard their output. They
+        // must have their producers by then, so the header is written only after that message.
         update_merger(&mut *cx, |merger| merger.write(header));
         drop_cancelled_sinks(&mut *cx);
         answer

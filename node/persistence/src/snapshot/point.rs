@@ -36,11 +36,14 @@ const HELD_BYTES_MIN: usize = 64 << 10;
 
 /// A snapshot point: its position in the replication stream and the dataset's size at that time.
 pub struct SnapshotPoint {
+    /// The end of the replication log at the snapshot point.
     pub offset: u64,
+    /// The replication ID that `offset` belongs to.
     pub replid: Replid,
     /// The database selected in a replica's stream at the snapshot point. `None` on a primary,
     /// which emits SELECT afterwards.
     pub database: Option<u32>,
+    /// The kinds of data in the snapshot that need a newer RDB version.
     pub newer_data: NewerData,
     /// Whether the RDB may include the replication offset, so that a restart from it can resume
     /// replication there.
@@ -60,6 +63,15 @@ pub struct SnapshotPoint {
     pub readers: Vec<Option<Reader>>,
 }
 
+/// What one worker reports at the snapshot point.
+struct WorkerPoint {
+    sizes: Vec<DatabaseSize>,
+    /// The worker's count of changes to the dataset.
+    dirty: u64,
+    /// Whether the snapshot leaves out keys of the worker's running slot imports.
+    lacks_imports: bool,
+}
+
 /// A guard that freezes the dataset until [`FrozenDataset::end`]: the link to the primary is held,
 /// and all stripes are locked.
 pub struct FrozenDataset {
@@ -69,6 +81,7 @@ pub struct FrozenDataset {
 }
 
 impl FrozenDataset {
+    /// Holds the primary's stream, and then locks all stripes.
     pub async fn begin(cx: &Handle<impl Context>) -> FrozenDataset {
         hold::begin(cx).await;
         let since_us = ringfort_net::clock::monotonic_us();
@@ -76,21 +89,24 @@ impl FrozenDataset {
         FrozenDataset { locked, since_us }
     }
 
+    /// Returns the guard of all stripes.
     pub fn locked(&self) -> &TaskGuard {
         &self.locked
     }
 
-    /// Allows or stops the workers' use of their locked stripes for the running snapshot.
-    pub(super) async fn lend<C: Context>(&self, cx: &Handle<C>, is_lent: bool) {
-        let parked_ref = is_lent.then(|| self.locked.parked_ref());
-        let lend = move |cx: &mut C| {
+    /// Allows or stops the workers' use of their locked stripes for the running snapshot. A
+    /// snapshot of a frozen dataset could otherwise never lock them.
+    pub(super) async fn set_readable<C: Context>(&self, cx: &Handle<C>, is_readable: bool) {
+        let parked_ref = if is_readable { Some(self.locked.parked_ref()) } else { None };
+        let set_own_stripes = move |cx: &mut C| {
             let own = cx.keyspace().own;
             cx.persistence_mut().snapshot.parked_ref =
-                parked_ref.as_ref().map(|it| it.filter(|stripe| own.has(stripe)));
+                parked_ref.as_ref().map(|all| all.filter(|stripe| own.has(stripe)));
         };
-        on_all_workers(cx, lend).await;
+        on_all_workers(cx, set_own_stripes).await;
     }
 
+    /// Unlocks the stripes, and lets the primary's stream continue.
     pub async fn end(self, cx: &Handle<impl Context>) {
         self.locked.release(cx);
         hold::end(cx).await;
@@ -105,7 +121,7 @@ pub struct SnapshotOptions<C> {
     /// it.
     pub(super) newer_versions: NewerVersions,
     /// Start the replication log at the snapshot point if it is not active.
-    pub(super) log_it: bool,
+    pub(super) starts_log: bool,
     /// The number of replication log readers to create at the snapshot point: one per replica, or
     /// one for the AOF.
     pub(super) readers: usize,
@@ -136,7 +152,7 @@ impl<C: Context> SnapshotOptions<C> {
             purpose: SnapshotPurpose::Sync,
             options: capture_options(cx, false, newer_versions),
             newer_versions,
-            log_it: true,
+            starts_log: true,
             readers: replicas,
             keeps_imports: true,
             omits,
@@ -171,29 +187,30 @@ pub async fn take_point<C: Context>(
     point
 }
 
-/// Starts a snapshot on each worker and returns its snapshot point, like [`take_point`], for a caller that
-/// has already locked all stripes with a [`FrozenDataset`].
+/// Starts a snapshot on each worker and returns its snapshot point, like [`take_point`], for a
+/// caller that has already locked all stripes with a [`FrozenDataset`].
 pub(super) async fn snapshot_frozen<C: Context>(
     cx: &Handle<C>,
     frozen: &FrozenDataset,
     snapshot_options: SnapshotOptions<C>,
 ) -> SnapshotPoint {
     let SnapshotOptions { purpose, mut options, newer_versions, log_end, .. } = snapshot_options;
-    let SnapshotOptions { log_it, readers, keeps_imports, omits, .. } = snapshot_options;
+    let SnapshotOptions { starts_log, readers, keeps_imports, omits, .. } = snapshot_options;
     let parts = on_all_workers(cx, |cx| newer_data(cx)).await;
     cx.borrow().note_snapshot_point();
     let newer_data = parts.into_iter().fold(NewerData::default(), NewerData::union);
     options.format.version = newer_versions.best_for(newer_data).unwrap_or(options.format.version);
     let version = options.format.version;
     let shared = Arc::clone(&cx.borrow().persistence().shared);
-    // The link may have failed while this snapshot waited for it.
+    // The link may have failed halfway through a transaction while this snapshot waited for it.
+    // Such data matches no offset, and must not be saved.
     if shared.history.is_inconsistent() {
         cancel(&mut *cx.borrow_mut());
     }
     // Do not use the node's role, which changes earlier. The log is this node's own until a role
     // change has locked all stripes.
     let primary = !cx.borrow().keyspace().settings.is_replica;
-    if log_it {
+    if starts_log {
         shared.history.start_log();
     }
     let logged = shared.history.log.is_active();
@@ -206,13 +223,13 @@ pub(super) async fn snapshot_frozen<C: Context>(
         let mut sizes = snapshot::begin(cx.keyspace_mut(), options);
         let lacks_imports =
             begin_arrivals_capture(cx, options, keeps_imports, &mut sizes, primary && logged);
-        (sizes, cx.keyspace().stats.dirty, lacks_imports)
+        WorkerPoint { sizes, dirty: cx.keyspace().stats.dirty, lacks_imports }
     };
     let parts = frozen.locked.on_all_workers(cx, begin).await;
     // A primary emits SELECT after the snapshot point. A replica's stream continues in its current
     // database.
     let stream_database = on_worker(cx, 0, |cx| cx.stream().database as u32).await;
-    let database = (!primary).then_some(stream_database);
+    let database = if primary { None } else { Some(stream_database) };
     if primary {
         shared.history.log.forget_database();
     }
@@ -223,12 +240,13 @@ pub(super) async fn snapshot_frozen<C: Context>(
     let pause_us = ringfort_net::clock::monotonic_us() - frozen.since_us;
     // Monitoring tools know the pause at the start of a snapshot by Redis's name.
     cx.borrow_mut().note_latency("fork", pause_us);
-    let mut sizes = vec![DatabaseSize::default(); parts[0].0.len()];
-    let (mut dirty, mut lacks_keys) = (0, shared.history.has_evicted());
-    for (part, changes, lacks_imports) in parts {
-        dirty += changes;
-        lacks_keys |= lacks_imports;
-        for (sum, size) in sizes.iter_mut().zip(part) {
+    let mut sizes = vec![DatabaseSize::default(); parts[0].sizes.len()];
+    let mut dirty = 0;
+    let mut lacks_keys = shared.history.has_evicted();
+    for part in parts {
+        dirty += part.dirty;
+        lacks_keys |= part.lacks_imports;
+        for (sum, size) in sizes.iter_mut().zip(part.sizes) {
             sum.keys += size.keys;
             sum.expiring += size.expiring;
         }
@@ -266,8 +284,8 @@ pub(super) async fn snapshot_frozen<C: Context>(
 /// imported.
 fn newer_data(cx: &mut impl Context) -> NewerData {
     let data_of = |keyspace: &Keyspace| NewerData {
-        field_ttls: keyspace.databases.iter().any(|it| it.field_expiries() > 0),
-        extended_streams: keyspace.databases.iter().any(|it| it.extended_streams() > 0),
+        field_ttls: keyspace.databases.iter().any(|database| database.field_expiries() > 0),
+        extended_streams: keyspace.databases.iter().any(|database| database.extended_streams() > 0),
     };
     let own = data_of(cx.keyspace());
     cx.imported_keys().fold(own, |data, keyspace| data.union(data_of(keyspace)))
@@ -329,8 +347,9 @@ pub fn rdb_version(cx: &impl Context, newer: NewerVersions) -> u16 {
 }
 
 /// Starts a snapshot of the keys imported by slot migrations. With `keeps_imports` it includes them
-/// and adds their counts to `sizes`. A plain save does not: after a crash the migration never happened.
-/// `is_logged` turns on the propagation of later imports. Returns whether any keys are left out.
+/// and adds their counts to `sizes`. A plain save does not, because a restart from it would have
+/// keys of slots that this node does not own. `is_logged` turns on the propagation of later
+/// imports. Returns whether any keys are left out.
 fn begin_arrivals_capture(
     cx: &mut impl Context,
     options: snapshot::Options,

@@ -40,14 +40,17 @@ const WAIT_MS_MAX: u64 = 1;
 /// A worker's progress through its part of the running snapshot.
 pub(super) struct Producer {
     streamer: usize,
+    /// The bytes that this worker may still send before the sinks have caught up.
     pub credit: i64,
     pace: Pace,
     /// Serializing keys for the snapshot is paused to honour `rdb-key-save-delay`.
     pub is_paused: bool,
     /// The snapshot's output is discarded, so this worker ignores `rdb-key-save-delay`.
     pub is_discarded: bool,
-    /// The worker's count of key reads and writes, and when it last changed.
-    last_use: (u64, u64),
+    /// The worker's count of key reads and writes at the last chunk.
+    uses: u64,
+    /// When that count last changed, in monotonic milliseconds.
+    used_ms: u64,
     /// `None` if no value can be cold, and once the output is discarded.
     cold: Option<ColdEntries>,
     /// Whether the sweep waits for the end of the streamer's [pass](super::cold).
@@ -73,7 +76,8 @@ impl Producer {
             pace: Pace::begin(),
             is_paused: false,
             is_discarded: false,
-            last_use: (0, cx.now().mono_ms()),
+            uses: 0,
+            used_ms: cx.now().mono_ms(),
             cold,
             awaits_pass: has_pass,
             is_waiting: false,
@@ -99,10 +103,11 @@ impl Producer {
 
     /// Returns the factor for the size of the next chunk, given the count of key reads and writes.
     fn scale(&mut self, uses: u64, now_ms: u64) -> usize {
-        if uses != self.last_use.0 {
-            self.last_use = (uses, now_ms);
+        if uses != self.uses {
+            self.uses = uses;
+            self.used_ms = now_ms;
         }
-        if now_ms - self.last_use.1 >= IDLE_MS { IDLE_SCALE } else { 1 }
+        if now_ms - self.used_ms >= IDLE_MS { IDLE_SCALE } else { 1 }
     }
 }
 
@@ -111,14 +116,15 @@ impl Producer {
 /// [`WorkerSnapshot::has_work`](super::WorkerSnapshot::has_work) is true.
 #[cold]
 pub fn produce_chunk(cx: &mut impl Context) {
-    /// The chunks per turn in the lock queue. They take about a millisecond.
-    const CHUNKS_PER_TURN: usize = 64;
+    /// The chunks that are produced after one wait in the lock queue. They take about a
+    /// millisecond.
+    const CHUNKS_PER_WAIT: usize = 64;
     for part in cx.persistence_mut().snapshot.early_parts.take().unwrap_or_default() {
         submit_chunk(cx, part);
     }
     produce_chunk_with(cx, cx.persistence().snapshot.parked_ref.clone().as_ref());
     background::queue_for_missed_stripes(cx, BackgroundWork::Snapshot, |cx, parked_ref| {
-        for _ in 0..CHUNKS_PER_TURN {
+        for _ in 0..CHUNKS_PER_WAIT {
             if cx.persistence().snapshot.has_work() {
                 produce_chunk_with(cx, Some(parked_ref));
             }
@@ -127,12 +133,15 @@ pub fn produce_chunk(cx: &mut impl Context) {
 }
 
 fn produce_chunk_with(cx: &mut impl Context, parked_ref: Option<&ParkedRef>) {
-    let (stats, now_ms) = (&cx.keyspace().stats, cx.now().mono_ms());
+    let stats = &cx.keyspace().stats;
+    let now_ms = cx.now().mono_ms();
     let uses = stats.keyspace_hits + stats.keyspace_misses + stats.dirty;
-    // `rdb-key-save-delay` is checked between chunks.
+    // `rdb-key-save-delay` is checked only between chunks, so they stay small while it is set.
     let is_paced = cx.config().persistence.rdb_key_save_delay != 0;
-    let producer = cx.persistence_mut().snapshot.producer.as_mut().filter(|_| !is_paced);
-    let scale = producer.map_or(1, |producer| producer.scale(uses, now_ms));
+    let scale = match &mut cx.persistence_mut().snapshot.producer {
+        Some(producer) if !is_paced => producer.scale(uses, now_ms),
+        _ => 1,
+    };
     let has_cold_progress = produce_cold(cx, parked_ref, scale * CHUNK_BYTES);
     let producer = producer_of(cx);
     // A step over no entries still returns the old values that writes have handed over.
@@ -177,8 +186,10 @@ fn producer_of<C: Context>(cx: &mut C) -> &mut Producer {
 /// progress.
 fn produce_cold(cx: &mut impl Context, parked_ref: Option<&ParkedRef>, bytes_max: usize) -> bool {
     let producer = producer_of(cx);
-    let is_open = producer.is_open;
-    let Some(mut cold) = producer.cold.take_if(|_| !is_open) else { return false };
+    if producer.is_open {
+        return false;
+    }
+    let Some(mut cold) = producer.cold.take() else { return false };
     let mut parts = Parts::default();
     if let Err(error) = cold.serialize_read(&cx.keyspace().builder(), bytes_max, &mut parts) {
         fail(cx, &error);
@@ -208,7 +219,8 @@ fn produce_cold(cx: &mut impl Context, parked_ref: Option<&ParkedRef>, bytes_max
 fn fail(cx: &mut impl Context, error: &Error) {
     ringfort_server::warning!("The snapshot has failed: {}", error.0);
     abort_without_stopping_writes(cx);
-    // The streamer must learn of this before it learns that this worker has ended.
+    // If the streamer learned first that this worker has ended, it could complete the RDB without
+    // the key. Messages keep their order, so this one prevents that.
     let streamer = producer_of(cx).streamer;
     cx.post(streamer, drop_cancelled_sinks);
 }
@@ -256,7 +268,8 @@ fn submit_chunk(cx: &mut impl Context, mut captured: SnapshotPart) {
     // Credit counts the bytes of a chunk, not its buffer. The last chunk of each stripe in each
     // database may be almost empty, so thousands of buffers could wait for a slow sink.
     captured.bytes.shrink_if_sparse();
-    let (worker_id, workers) = (cx.id(), cx.workers());
+    let worker_id = cx.id();
+    let workers = cx.workers();
     let state = &mut cx.persistence_mut().snapshot;
     if let Some(parts) = &mut state.early_parts {
         return parts.push(captured);
@@ -291,16 +304,17 @@ fn take_chunk(cx: &mut impl Context, chunk: Chunk) {
 
 /// Records that one worker has delivered its whole part of the running snapshot.
 fn take_end(cx: &mut impl Context) {
-    // Each omitting write was logged before its stripe's scan could end. Only a single worker
-    // keeps writes after unlocking.
+    // A replica needs the log up to the last write that made the snapshot omit a key. With several
+    // workers, that write was logged before its stripe was unlocked and its scan could end. A
+    // single worker logs once per iteration, so its pending writes are appended first.
     cx.publish_propagated();
     let log_end = cx.history().log.end();
     update_merger(cx, |merger| merger.handle_worker_ended(log_end));
 }
 
 fn next_graph_part(cx: &mut impl Context) -> Option<SnapshotPart> {
-    let (value, mut part) =
-        (cx.persistence_mut().snapshot.graphs.next_part()?, SnapshotPart::default());
+    let value = cx.persistence_mut().snapshot.graphs.next_part()?;
+    let mut part = SnapshotPart::default();
     if !value.is_empty() {
         writer::write_aux(part.bytes.tail(), graphs::AUX_FIELD, &value);
     }

@@ -1,5 +1,5 @@
-//! The right to take the one snapshot that may run, its cancellation, and the state that all workers
-//! share.
+//! The right to take the one snapshot that may run, its cancellation, and the state that all
+//! workers share.
 
 use ringfort_replication::snapshot::{Merger, Owner, Saves, Schedule};
 use ringfort_server::conditions::{self, until};
@@ -37,16 +37,19 @@ impl SnapshotState {
         }
     }
 
+    /// Returns the timeline of the latest snapshot. Panics before the first snapshot point.
     pub fn since_snapshot_point(&mut self) -> &mut Timeline {
         self.timeline.as_mut().expect("the timeline is created at the snapshot point")
     }
 }
 
 impl PersistenceShared {
+    /// Returns whether anything holds the exclusive right to take a snapshot.
     pub fn is_snapshot_running(&self) -> bool {
         lock(&self.snapshot).schedule.is_busy()
     }
 
+    /// Returns whether the running snapshot has been cancelled.
     pub fn is_snapshot_cancelled(&self) -> bool {
         lock(&self.snapshot).schedule.is_cancelled()
     }
@@ -54,7 +57,7 @@ impl PersistenceShared {
     /// Returns the keys that the running snapshot has scanned, and their total.
     pub fn snapshot_progress(&self) -> Option<(u64, u64)> {
         let state = lock(&self.snapshot);
-        state.schedule.is_busy().then_some((state.keys_done, state.keys_total))
+        if state.schedule.is_busy() { Some((state.keys_done, state.keys_total)) } else { None }
     }
 
     /// Returns the client IDs of the replicas that own the running snapshot, if any do.
@@ -72,6 +75,7 @@ impl PersistenceShared {
         lock(&self.snapshot).since_snapshot_point().end(is_taken);
     }
 
+    /// Schedules a BGSAVE, which starts once no other snapshot is running.
     pub fn schedule_save(&self) {
         lock(&self.snapshot).saves.schedule();
     }
@@ -130,7 +134,7 @@ pub(super) fn drop_cancelled_sinks(cx: &mut impl Context) {
 
 /// Waits until a cancelled snapshot has ended, if there is one.
 pub async fn wait_for_cancelled(cx: &Handle<impl Context>) {
-    until(cx, |it| !lock(&it.persistence().shared.snapshot).schedule.is_winding_down()).await;
+    until(cx, |cx| !lock(&cx.persistence().shared.snapshot).schedule.is_winding_down()).await;
 }
 
 /// Cancels any running snapshot and takes the exclusive right to start one, for example before the

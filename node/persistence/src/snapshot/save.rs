@@ -76,11 +76,11 @@ async fn save_with<C: Context>(
     let dirty = point.dirty;
     let (sink, answer) = file_sink(&mut *cx.borrow_mut(), path);
     if let Some(frozen) = frozen {
-        frozen.lend(cx, true).await;
+        frozen.set_readable(cx, true).await;
     }
     stream(cx, point, vec![Sink::File(Some(sink))]).await;
     if let Some(frozen) = frozen {
-        frozen.lend(cx, false).await;
+        frozen.set_readable(cx, false).await;
     }
     let done = answer.await;
     let cx = cx.borrow();
@@ -88,7 +88,8 @@ async fn save_with<C: Context>(
     let mut report = lock(&shared.snapshot);
     let now = cx.now();
     report.since_snapshot_point().end(done.is_ok());
-    report.saves.handle_ended(done.is_ok().then_some(dirty), now.mono_ms(), now.wall_ms / 1000);
+    let saved_changes = if done.is_ok() { Some(dirty) } else { None };
+    report.saves.handle_ended(saved_changes, now.mono_ms(), now.wall_ms / 1000);
     match &done {
         Ok(_) => ringfort_server::notice!("Snapshot saved"),
         Err(_) if report.schedule.is_cancelled() => {}
@@ -100,7 +101,8 @@ async fn save_with<C: Context>(
 }
 
 fn note_save_started(cx: &impl Context) {
-    let (now, snapshot) = (cx.now(), &cx.persistence().shared.snapshot);
+    let now = cx.now();
+    let snapshot = &cx.persistence().shared.snapshot;
     lock(snapshot).saves.handle_started(now.mono_ms(), now.wall_ms / 1000);
 }
 
@@ -154,7 +156,7 @@ fn snapshot_options_for_file<C: Context>(
         purpose,
         options,
         newer_versions: compat.newer_versions(),
-        log_it: is_logged,
+        starts_log: is_logged,
         readers: usize::from(is_logged),
         keeps_imports: is_logged,
         omits: false,
@@ -176,10 +178,11 @@ fn spawn_save(cx: &mut impl Context) {
     ringfort_server::notice!("Background save started");
     note_save_started(cx);
     {
-        let keys = cx.counters().iter().map(|it| it.keys.load(Relaxed));
+        let keys = cx.counters().iter().map(|counters| counters.keys.load(Relaxed));
         let mut report = lock(&cx.persistence().shared.snapshot);
         // This is an estimate until the snapshot point gives the exact count.
-        (report.keys_done, report.keys_total) = (0, keys.sum());
+        report.keys_done = 0;
+        report.keys_total = keys.sum();
     }
     cx.spawn(async move {
         // Only a background save has no caller to report a failure to, so clients learn of it
@@ -192,7 +195,8 @@ fn spawn_save(cx: &mut impl Context) {
             ringfort_server::warning!("Background save failed");
             let cx = handle.borrow();
             let mut state = lock(&cx.persistence().shared.snapshot);
-            // Only a write can remove an unreadable value, and a replica may be promoted.
+            // If an unreadable cold value has failed the save, only a write can remove that value.
+            // Refusing writes would then block the repair, even on a replica once it is promoted.
             let stops_writes = !state.schedule.lets_writes_continue();
             state.saves.handle_background_failure(stops_writes);
             drop(state);
@@ -226,7 +230,7 @@ pub fn save_if_due(cx: &mut impl Context) {
     if points.is_empty() || is_data_partial(cx) {
         return;
     }
-    let changes: u64 = cx.counters().iter().map(|it| it.changes.load(Relaxed)).sum();
+    let changes: u64 = cx.counters().iter().map(|counters| counters.changes.load(Relaxed)).sum();
     let now_s = cx.now().wall_ms / 1000;
     let due = lock(&cx.persistence().shared.snapshot).saves.due(points, changes, now_s);
     if let Some(point) = due

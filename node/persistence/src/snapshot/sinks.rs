@@ -11,18 +11,19 @@ use crate::file_sink::FileSink;
 /// The connection of a replica that receives a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaAddress {
+    /// The worker that has the connection.
     pub worker: usize,
+    /// The connection's index on that worker.
     pub index: ConnectionId,
+    /// Tells the connection from a later one with the same index.
     pub generation: u32,
 }
 
 /// What a replica gets from its snapshot.
 pub enum Delivery {
     /// The next part. Worker `streamer` must be told when it has been sent ([`sink_sent`]).
-    Output {
-        output: SnapshotOutput,
-        streamer: usize,
-    },
+    Output { output: SnapshotOutput, streamer: usize },
+    /// The snapshot has dropped this replica, which gets no more of it.
     Cancelled,
 }
 
@@ -68,7 +69,7 @@ fn streamer<C: Context>(cx: &mut C) -> Option<&mut Streamer<C>> {
 pub(super) fn update_merger(cx: &mut impl Context, input: impl FnOnce(&mut Merger)) {
     let Some(own) = streamer(cx) else { return };
     input(&mut own.merger);
-    while let Some(action) = streamer(cx).and_then(|it| it.merger.poll_action()) {
+    while let Some(action) = streamer(cx).and_then(|own| own.merger.poll_action()) {
         perform(cx, action);
     }
 }
@@ -97,7 +98,7 @@ fn perform<C: Context>(cx: &mut C, action: MergerAction) {
                         "Disconnecting a stalled replica, because it delays other replicas"
                     );
                 }
-                cx.post(replica.worker, move |it| deliver(it, replica, Delivery::Cancelled));
+                cx.post(replica.worker, move |cx| deliver(cx, replica, Delivery::Cancelled));
             }
             Sink::File(file) => *file = None,
         },
@@ -116,7 +117,8 @@ fn write_file(file: &mut Option<FileSink>, output: SnapshotOutput) {
     if let Some(file) = file {
         file.write(output.pieces);
     }
-    if let Some(file) = file.take_if(|_| output.consistent_at.is_some()) {
+    let is_last = output.consistent_at.is_some();
+    if is_last && let Some(file) = file.take() {
         file.finish();
     }
 }

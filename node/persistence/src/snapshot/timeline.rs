@@ -4,6 +4,7 @@ use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_server::fields;
 use ringfort_server::info::write_field;
 
+/// What a snapshot is taken for: an RDB file, a full sync or the base of an AOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotPurpose {
     Save,
@@ -53,6 +54,7 @@ impl Timeline {
         self.sweeps[worker].ended_us = Some(monotonic_us());
     }
 
+    /// Records the end of the snapshot, and whether any replica or file received all of it.
     pub fn end(&mut self, is_taken: bool) {
         self.end = Some((monotonic_us(), is_taken));
     }
