@@ -6,6 +6,7 @@
 //! - `export`, `backlog`: how the source bounds the changes that wait to be sent.
 //! - `target`, the target: imported keys are stored separately until a slot map assigns the slots
 //!   to this node, so no client sees half a slot.
+//! - `notices`: how a primary announces its migrations to its replicas.
 //!
 //! The source sends these `CLUSTER SYNCSLOTS` subcommands to the target's client port:
 //!
@@ -33,6 +34,7 @@
 pub mod backlog;
 mod export;
 mod imports;
+mod notices;
 pub mod source;
 pub mod target;
 
@@ -40,6 +42,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use export::Export;
+use notices::MigrationNotice;
 use ringfort_cluster::handover::{Halts, Signals};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
@@ -53,7 +56,6 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
 use ringfort_server::outgoing::OutgoingError;
 use ringfort_server::{Handle, Message, OutputLimit, WorkerId};
-use target::MigrationNotice;
 pub use target::sync_slots;
 
 /// A slot migration sends values of at least this many bytes in parts.

@@ -31,7 +31,7 @@ use ringfort_server::tasks::{call_on, join_all, next_iteration, on_all_workers, 
 
 use super::export::ExportError;
 use crate::backlog::is_export_behind;
-use crate::target::{announce_export_cancelled, tell_replicas_of_leave};
+use crate::notices::{announce_export_cancelled, tell_replicas_of_leave};
 use crate::{Context, Export, HELD_BYTES_MIN, tell_control};
 
 /// The number of entries that a slot migration scans per event loop iteration, during which clients
