@@ -9,6 +9,9 @@
 //! A failed load changes nothing. The exception is a disk-based full sync, which flushes the old
 //! data after verifying the file: the data is lost if the file then cannot be read again.
 
+mod position;
+mod target;
+
 use std::borrow::Cow;
 use std::fs::File;
 use std::path::Path;
@@ -18,15 +21,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::keyspace::flush;
 use ringfort_core::maintenance::eviction;
-use ringfort_core::propagation::dialect::{Dialect, Release};
-use ringfort_core::propagation::doubts::Doubts;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_core::propagation::filter_defaults::FilterDefaults;
 use ringfort_engine::cold::wait_for_room;
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
-use ringfort_replication::history::History;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::envelope::RdbEnd;
 use ringfort_replication::rdb::writer::DIVERGED_AUX_FIELD;
@@ -40,9 +41,12 @@ use ringfort_server::conditions::until;
 use ringfort_server::holds::Cause;
 use ringfort_server::tasks::{blocking, next_iteration, on_all_workers, own_waker, sleep_ms};
 use ringfort_server::{Handle, facts, lock};
+use ringfort_store::Database;
 use ringfort_store::rdb::value::StoredValue;
-use ringfort_store::{Collection, Database, Key, OwnedEntry};
 
+pub use self::position::StreamPosition;
+pub use self::target::LoadTarget;
+use self::target::{BatchEntry, BatchValue, LoadBatch};
 use crate::pace::Pace;
 use crate::rdb_source::RdbSource;
 use crate::{Context, PersistenceError, PersistenceShared};
@@ -78,44 +82,6 @@ impl Drop for LoadGuard {
     }
 }
 
-/// One worker's part of the databases that a load is filling. They are not served yet.
-pub struct LoadTarget {
-    /// The ID of the load (from a file or a full sync) that is filling these databases.
-    number: u64,
-    databases: Vec<Database>,
-    /// The number of duplicate keys that this worker has found in the RDB being loaded. A valid RDB
-    /// has none.
-    duplicates: u64,
-}
-
-/// A batch of keys parsed from an RDB, sent to the worker that owns them.
-#[derive(Default)]
-struct LoadBatch {
-    bytes: Vec<u8>,
-    entries: Vec<BatchEntry>,
-    /// The total size of the large strings and collections in a batch of loaded keys. They have
-    /// their own allocations, outside the batch's buffer.
-    owned_bytes: usize,
-}
-
-struct BatchEntry {
-    database: u32,
-    key_bytes: u32,
-    value: BatchValue,
-    expire_at: Option<i64>,
-    access: u32,
-}
-
-enum BatchValue {
-    /// A string value from an RDB with this length in bytes, stored after its key in the batch's
-    /// buffer.
-    String(u32),
-    /// A string value from an RDB that is too long to be worth copying into the batch's buffer.
-    LongString(Vec<u8>),
-    Integer(i64),
-    Collection(Collection),
-}
-
 /// A batch of keys parsed from an RDB is sent to its worker once it reaches this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
 
@@ -128,57 +94,6 @@ const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
 /// While `key-load-delay` pauses a load, it checks this often whether it may continue.
 const PAUSE_MS: u64 = 10;
-
-/// The position in the replication stream that an RDB records.
-#[derive(Clone, Debug, Default)]
-pub struct StreamPosition {
-    /// The replication ID of the stream.
-    pub replid: Option<Replid>,
-    /// The offset in the stream up to which the RDB has the writes.
-    pub offset: Option<u64>,
-    /// The database that the stream has selected at that offset.
-    pub database: Option<u32>,
-    /// The summary of the log up to that offset, which a synchronous member needs.
-    pub log_summary: Option<LogSummary>,
-    /// Whether the data has changes that the stream up to this position lacks.
-    pub has_diverged: bool,
-    /// The dialect of the commands that follow, if the RDB is Valkey's or names one.
-    pub named_dialect: Option<Dialect>,
-    /// The filter defaults of those commands, if the RDB names them.
-    pub filter_defaults: Option<FilterDefaults>,
-    /// The release of Redis that the RDB names as its writer.
-    pub writer: Option<Release>,
-    is_aof_base: bool,
-}
-
-impl StreamPosition {
-    /// Tells `history` how to evaluate the commands that follow the RDB in a file.
-    pub(crate) fn describe_to(&self, history: &mut History) {
-        let dialect = self.named_dialect.or(self.aof_writer().map(Dialect::of_redis));
-        history.load_dialect(dialect.unwrap_or_default());
-        history.load_filter_defaults(self.filter_defaults.unwrap_or_default());
-    }
-
-    /// Returns the doubts about the commands that follow the RDB in a file.
-    pub fn doubts(&self) -> Doubts {
-        self.aof_writer().map(Doubts::of_redis_json).unwrap_or_default()
-    }
-
-    fn aof_writer(&self) -> Option<Release> {
-        // Ringfort's own RDBs name a Redis release too, but are never marked as the base of an AOF.
-        if self.is_aof_base { self.writer } else { None }
-    }
-
-    fn note_writer(&mut self, name: &[u8], value: &[u8]) {
-        match name {
-            b"valkey-ver" => self.named_dialect = Some(Dialect::Valkey),
-            b"redis-ver" => self.writer = Release::parse(value),
-            // The second name is that of Redis 6.
-            b"aof-base" | b"aof-preamble" => self.is_aof_base = value == b"1",
-            _ => {}
-        }
-    }
-}
 
 /// Returns the dialect that a file names. Evaluating its commands in another could lose writes.
 pub(crate) fn known_dialect(name: &[u8]) -> Result<Dialect, PersistenceError> {
@@ -238,13 +153,6 @@ impl InFlight {
     pub async fn wait(self, cx: &Handle<impl Context>) {
         until(cx, move |_| !self.is_full()).await;
         wait_for_room(cx).await;
-    }
-}
-
-impl StreamPosition {
-    /// Returns whether the RDB has a replication ID and offset, from which replication may resume.
-    fn is_known(&self) -> bool {
-        self.replid.is_some() && self.offset.is_some()
     }
 }
 
@@ -555,72 +463,6 @@ impl Loader {
             // makes it check again.
             cx.post(reader, move |_| _ = in_flight.0.fetch_sub(bytes, Relaxed));
         });
-    }
-}
-
-impl LoadTarget {
-    pub(crate) fn databases_mut(&mut self) -> &mut [Database] {
-        &mut self.databases
-    }
-
-    fn insert(
-        &mut self,
-        database: usize,
-        hashed: &Key,
-        value: StoredValue,
-        expire_at: Option<i64>,
-        access: u32,
-    ) {
-        let database = &mut self.databases[database];
-        let key = hashed.bytes;
-        let entry = match value {
-            StoredValue::String(Cow::Borrowed(bytes)) => {
-                OwnedEntry::string(key, bytes, expire_at, access)
-            }
-            StoredValue::String(Cow::Owned(bytes)) => {
-                OwnedEntry::from_vec(key, bytes, expire_at, access)
-            }
-            StoredValue::Integer(number) => OwnedEntry::integer(key, number, expire_at, access),
-            StoredValue::Collection(collection) => {
-                OwnedEntry::collection(key, collection, expire_at, access)
-            }
-        };
-        if database.insert_loaded(hashed, entry).is_some() {
-            self.duplicates += 1;
-        }
-    }
-
-    fn insert_all(&mut self, batch: LoadBatch) {
-        /// The entries between the prefetch of a table, that of its bucket, and the insertion.
-        const APART: usize = 8;
-        let hasher = self.databases[0].hasher();
-        let mut rest = &batch.bytes[..];
-        let hash = |entry: &BatchEntry| {
-            let value_bytes = if let BatchValue::String(bytes) = entry.value { bytes } else { 0 };
-            let (key, after_key) = rest.split_at(entry.key_bytes as usize);
-            let (value, after_value) = after_key.split_at(value_bytes as usize);
-            rest = after_value;
-            (entry.database as usize, hasher.key(key), value)
-        };
-        let keys: Vec<_> = batch.entries.iter().map(hash).collect();
-        let _scope = Scope::data();
-        let guard = self.databases[0].epoch_guard();
-        for (at, entry) in batch.entries.into_iter().enumerate() {
-            if let Some((database, key, _)) = keys.get(at + 2 * APART) {
-                self.databases[*database].prefetch_table(key, false);
-            }
-            if let Some((database, key, _)) = keys.get(at + APART) {
-                self.databases[*database].prefetch_bucket(key, &guard);
-            }
-            let (database, key, string) = &keys[at];
-            let value = match entry.value {
-                BatchValue::String(_) => StoredValue::String((*string).into()),
-                BatchValue::LongString(bytes) => StoredValue::String(bytes.into()),
-                BatchValue::Integer(number) => StoredValue::Integer(number),
-                BatchValue::Collection(collection) => StoredValue::Collection(collection),
-            };
-            self.insert(*database, key, value, entry.expire_at, entry.access);
-        }
     }
 }
 

@@ -8,9 +8,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, fence};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::{self, Thread};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_net::{Waker, blocking};
@@ -22,7 +20,9 @@ use ringfort_replication::log::{Log, Substitutes};
 use ringfort_server::{lock, os_error_text};
 
 use crate::append_only::group_commit::GroupCommit;
+use crate::append_only::helper_thread::{HelperThread, Next, Pause};
 use crate::append_only::output::IncrementWriter;
+use crate::append_only::stats::AppenderStats;
 
 /// An AOF fsync that takes more than this many microseconds counts as delayed, as in Redis.
 const DELAYED_US: u64 = 2_000_000;
@@ -67,51 +67,6 @@ pub struct Appender {
     pub(crate) stats: AppenderStats,
 }
 
-/// AOF statistics for INFO and LATENCY.
-#[derive(Default)]
-pub struct AppenderStats {
-    /// The size of the open incremental AOF file.
-    pub open_bytes: AtomicU64,
-    /// The total size of the AOF's base file and its earlier incremental files.
-    pub closed_bytes: AtomicU64,
-    /// The number of fsyncs that were slow, for `aof_delayed_fsync`.
-    pub delayed_syncs: AtomicU64,
-    /// The durations of the slowest AOF writes since they were last taken: of those that began
-    /// during an fsync, during a snapshot, and during neither.
-    slowest_write_in_sync_us: AtomicU64,
-    slowest_write_in_snapshot_us: AtomicU64,
-    slowest_write_alone_us: AtomicU64,
-    /// The same for the fsyncs that replies waited for.
-    slowest_sync_us: AtomicU64,
-    is_in_sync: AtomicBool,
-    is_in_snapshot: AtomicBool,
-}
-
-impl AppenderStats {
-    /// Returns each latency event with its longest duration since the last call, in microseconds.
-    pub(super) fn take_latencies(&self) -> [(&'static str, u64); 5] {
-        let in_sync_us = self.slowest_write_in_sync_us.swap(0, Relaxed);
-        let in_snapshot_us = self.slowest_write_in_snapshot_us.swap(0, Relaxed);
-        let alone_us = self.slowest_write_alone_us.swap(0, Relaxed);
-        [
-            ("aof-write", in_sync_us.max(in_snapshot_us).max(alone_us)),
-            ("aof-write-pending-fsync", in_sync_us),
-            ("aof-write-active-child", in_snapshot_us),
-            ("aof-write-alone", alone_us),
-            ("aof-fsync-always", self.slowest_sync_us.swap(0, Relaxed)),
-        ]
-    }
-
-    /// Returns the maximum that a write counts towards if it begins now.
-    fn slowest_write_us(&self) -> &AtomicU64 {
-        match (self.is_in_sync.load(Relaxed), self.is_in_snapshot.load(Relaxed)) {
-            (true, _) => &self.slowest_write_in_sync_us,
-            (false, true) => &self.slowest_write_in_snapshot_us,
-            (false, false) => &self.slowest_write_alone_us,
-        }
-    }
-}
-
 /// A copy of the [`WriterStatus`] that workers read without a lock.
 #[derive(Default)]
 struct PublishedStatus {
@@ -131,54 +86,6 @@ impl PublishedStatus {
         self.stored.store(status.durability.stored, Release);
         self.synced.store(status.durability.synced.unwrap_or(NO_OFFSET), Release);
         self.is_stuck.store(status.durability.is_stuck, Release);
-    }
-}
-
-/// The result of one step of a background thread: it exits, or continues after this pause.
-type Next = ControlFlow<(), Pause>;
-
-#[derive(Clone, Copy)]
-enum Pause {
-    None,
-    /// Until the thread is called, or until this time in monotonic milliseconds.
-    Until(Option<u64>),
-}
-
-/// A handle for waking one of the AOF's background threads, which sleeps until it is signalled.
-#[derive(Default)]
-struct HelperThread {
-    thread: OnceLock<Thread>,
-    is_called: AtomicBool,
-}
-
-impl HelperThread {
-    fn call(&self) {
-        if !self.is_called.swap(true, SeqCst) {
-            // A thread that has not registered yet sees the call in its first step.
-            fence(SeqCst);
-            if let Some(thread) = self.thread.get() {
-                thread.unpark();
-            }
-        }
-    }
-
-    fn take_call(&self) -> bool {
-        self.is_called.swap(false, SeqCst)
-    }
-
-    /// Repeats `step` on the calling thread until it breaks.
-    fn run(&self, step: impl Fn() -> Next) {
-        self.thread.get_or_init(thread::current);
-        fence(SeqCst);
-        while let ControlFlow::Continue(pause) = step() {
-            match pause {
-                Pause::None => {}
-                Pause::Until(None) => thread::park(),
-                Pause::Until(Some(at_ms)) => {
-                    thread::park_timeout(Duration::from_millis(at_ms.saturating_sub(now_ms())));
-                }
-            }
-        }
     }
 }
 

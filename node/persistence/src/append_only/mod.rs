@@ -7,6 +7,7 @@
 //! | `checksum` | binds the replication offset in the last file to the content of all files |
 //! | `output` | copies the log to the open file |
 //! | `appender` | the threads and system calls that write and sync |
+//! | `helper_thread`, `stats` | how those threads sleep; the appender's sizes and latencies |
 //! | `group_commit` | group commit: one sync for many replies |
 //! | `progress` | a worker's view of how much is stored and synced |
 //! | `rewrite` | BGREWRITEAOF and the initial base |
@@ -20,11 +21,13 @@ pub(crate) mod appender;
 pub(crate) mod checksum;
 pub(crate) mod directory;
 pub(crate) mod group_commit;
+mod helper_thread;
 pub mod load;
 pub mod maintenance;
 pub(crate) mod output;
 pub mod progress;
 pub mod rewrite;
+mod stats;
 
 use std::collections::HashSet;
 use std::path::PathBuf;
