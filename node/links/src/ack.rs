@@ -103,8 +103,8 @@ impl<C: Context> Drop for NextAck<C> {
 pub async fn wait_for_all(cx: &Handle<impl Context>, timeout_ms: u64) {
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + timeout_ms;
     cx.borrow_mut().publish_propagated();
-    let (end, online) =
-        (cx.borrow().history().log.end(), cx.borrow().replication().shared.online().len());
+    let end = cx.borrow().history().log.end();
+    let online = cx.borrow().replication().shared.online().len();
     let mut has_asked = false;
     while replicas_at(&*cx.borrow(), end) < online {
         let Some(ack) = next_ack(cx, Some(deadline_ms)) else { break };

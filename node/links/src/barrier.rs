@@ -95,16 +95,19 @@ pub fn has_work(cx: &impl Context) -> bool {
 /// it.
 #[inline]
 pub fn has_work_or_waits(replication: &Replication, aof: &AofProgress, id: usize) -> bool {
-    let (shared, awaited) = (&replication.shared, replication.barrier.awaited());
+    let shared = &replication.shared;
+    let awaited = replication.barrier.awaited();
     !replication.readers.is_empty() && shared.history.log.readable_end() != replication.log_end_seen
-        || awaited.committed.is_some_and(|it| shared.synchronous.commit.await_offset(id, it))
+        || awaited
+            .committed
+            .is_some_and(|offset| shared.synchronous.commit.await_offset(id, offset))
         || aof.has_news_or_waits(awaited.written, id)
 }
 
 #[inline]
 fn has_committed(cx: &impl Context) -> bool {
     let Replication { barrier, shared, .. } = cx.replication();
-    barrier.awaited().committed.is_some_and(|it| it <= shared.synchronous.commit.offset())
+    barrier.awaited().committed.is_some_and(|offset| offset <= shared.synchronous.commit.offset())
 }
 
 #[inline]
@@ -117,19 +120,20 @@ fn release_committed(cx: &mut impl Context) {
     let committed = cx.replication().shared.synchronous.commit.offset();
     let stored = cx.persistence().aof().stored();
     let (Replication { barrier, .. }, server) = cx.replication_and_server();
-    let send = |it: HeldOutput| server.send_kept(it.token, it.bytes);
+    let send = |held: HeldOutput| server.send_kept(held.token, held.bytes);
     let unwritten = barrier.release_committed(committed, stored, send);
     (0..unwritten).for_each(|_| cx.persistence().aof().note_held());
 }
 
 fn release_written_to(cx: &mut impl Context, offset: u64) {
     let (Replication { barrier, .. }, server) = cx.replication_and_server();
-    barrier.release_written(offset, |it| server.send_kept(it.token, it.bytes));
+    barrier.release_written(offset, |held| server.send_kept(held.token, held.bytes));
 }
 
 fn release_written(cx: &mut impl Context) {
     // In this order, no write that was stored before the failure gets the error.
-    let (failure, stored) = (cx.persistence().aof().failure(), cx.persistence().aof().stored());
+    let failure = cx.persistence().aof().failure();
+    let stored = cx.persistence().aof().stored();
     release_written_to(cx, stored);
     let Some(failure) = failure else { return };
     let (Replication { barrier, .. }, server) = cx.replication_and_server();
@@ -152,7 +156,7 @@ fn release_written(cx: &mut impl Context) {
 
 /// Fails the output that is uncommitted and whose deadline is at most `now_ms`.
 pub fn fail_uncommitted(cx: &mut impl Context, now_ms: u64, reason: Failure) {
-    if cx.replication().barrier.next_deadline_ms().is_none_or(|it| it > now_ms) {
+    if cx.replication().barrier.next_deadline_ms().is_none_or(|deadline_ms| deadline_ms > now_ms) {
         return;
     }
     release_committed(cx);

@@ -40,7 +40,7 @@ pub fn snapshot_bytes_for(cx: &impl Context, stage: ReplicaStage, log_bytes: usi
         return 0;
     }
     let workers = cx.counters().iter();
-    log_bytes.min(workers.map(|it| it.handed_over_bytes.load(Relaxed)).sum())
+    log_bytes.min(workers.map(|worker| worker.handed_over_bytes.load(Relaxed)).sum())
 }
 
 /// Aborts the running snapshot or disconnects lagging replicas if their buffers would exceed
@@ -85,7 +85,8 @@ fn close_lagging_replicas(cx: &mut impl Context, bytes_max: u64) {
     let log_end = cx.history().log.end();
     let lagging = cx.server().connections().iter().filter_map(|(index, connection)| {
         let replica = connection.kind().replica()?;
-        let (bytes, name) = (replica.limited_bytes(log_end), replica.shared.as_ref()?.name());
+        let bytes = replica.limited_bytes(log_end);
+        let name = replica.shared.as_ref()?.name();
         (bytes >= bytes_max).then_some((index, name, bytes))
     });
     for (index, name, bytes) in lagging.collect::<Vec<_>>() {

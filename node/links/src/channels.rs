@@ -99,7 +99,8 @@ pub fn announce(
             Channel::Snapshot { main_id: Some(main.ok_or_else(unknown)?.0) }
         }
         ReplconfOption::SetRdbClientId(id) => {
-            let reserved = channels.reservations.iter().find(|it| it.snapshot_id as i64 == id);
+            let reserved =
+                channels.reservations.iter().find(|reserved| reserved.snapshot_id as i64 == id);
             let unknown = || Error::text(format!("ERR Unrecognized RDB client id {id}"));
             Channel::Joining { snapshot_id: reserved.ok_or_else(unknown)?.snapshot_id }
         }
@@ -113,7 +114,7 @@ pub fn add_offer(cx: &impl Context, offer: Offer) {
 }
 
 pub fn remove_offer(cx: &impl Context, main_id: u64) {
-    lock(&cx.replication().shared.channels).offers.retain(|it| it.main_id != main_id);
+    lock(&cx.replication().shared.channels).offers.retain(|offer| offer.main_id != main_id);
 }
 
 /// Returns the RDB versions that the main connection has announced, if `session` is a snapshot
@@ -126,13 +127,13 @@ pub fn versions_of_main(
 ) -> Option<NewerVersions> {
     let Channel::Snapshot { main_id } = session.channel else { return None };
     let offers = &lock(&cx.replication().shared.channels).offers;
-    let candidates = offers
-        .iter()
-        .filter(|it| main_id.map_or(it.listening_port == session.port, |id| it.main_id == id));
+    let candidates = offers.iter().filter(|offer| {
+        main_id.map_or(offer.listening_port == session.port, |id| offer.main_id == id)
+    });
     // Address translation can give the two connections different hosts.
-    let is_host_known = candidates.clone().any(|it| it.host == host);
-    let candidates = candidates.filter(|it| !is_host_known || it.host == host);
-    candidates.map(|it| it.versions).reduce(NewerVersions::intersection)
+    let is_host_known = candidates.clone().any(|offer| offer.host == host);
+    let candidates = candidates.filter(|offer| !is_host_known || offer.host == host);
+    candidates.map(|offer| offer.versions).reduce(NewerVersions::intersection)
 }
 
 /// Makes the connection at `address` the main one of a Redis 8 replica.
@@ -164,7 +165,8 @@ pub fn begin_log(
     let Some(&(_, main)) = channels.mains.iter().find(|(id, _)| *id == main_id) else { return };
     drop(channels);
     cx.post(main.worker, move |cx| {
-        if session_at(cx, main).is_some_and(|it| it.update(|feed| feed.begin_log(reader))) {
+        if session_at(cx, main).is_some_and(|session| session.update(|feed| feed.begin_log(reader)))
+        {
             add_reader(cx, main.index);
             cx.server_mut().list_dirty(main.index);
         }
@@ -218,7 +220,8 @@ pub fn drop_reservations(cx: &impl Context) {
 
 /// Frees the reserved logs that are too old or too long. Runs periodically on worker 0.
 pub fn watch_channels(cx: &impl Context) {
-    let (now_ms, log_end) = (cx.now().mono_ms(), cx.history().log.end());
+    let now_ms = cx.now().mono_ms();
+    let log_end = cx.history().log.end();
     let limit_bytes = cx.server().settings().output_replica.hard_bytes as u64;
     drop_reservations_if(cx, |reserved| {
         now_ms.saturating_sub(reserved.since_ms) > RESERVATION_MS
@@ -228,5 +231,7 @@ pub fn watch_channels(cx: &impl Context) {
 
 fn drop_reservations_if(cx: &impl Context, is_over: impl Fn(&Reservation) -> bool) {
     let reservations = &mut lock(&cx.replication().shared.channels).reservations;
-    reservations.extract_if(.., |it| is_over(it)).for_each(|it| garbage::discard(it.reader));
+    reservations
+        .extract_if(.., |reserved| is_over(reserved))
+        .for_each(|reserved| garbage::discard(reserved.reader));
 }

@@ -82,7 +82,9 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
     let best_of = |versions: NewerVersions| {
         versions.best_for(point.newer_data).unwrap_or_else(|| rdb_version(&*cx.borrow(), versions))
     };
-    for later in waiters.extract_if(.., |it| best_of(it.newer_versions) != best_of(versions)) {
+    for later in
+        waiters.extract_if(.., |waiting| best_of(waiting.newer_versions) != best_of(versions))
+    {
         forget_sink(&mut *cx.borrow_mut(), later.replica.id);
         cx.borrow_mut().post(later.address.worker, move |cx| {
             if connection_at(cx, later.address).is_some() {
@@ -95,7 +97,8 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
     let target = if streamed.is_empty() { "disk" } else { "the replicas' sockets" };
     ringfort_server::notice!("Starting a snapshot for a full sync, to {target}");
     let streamer = cx.borrow().id();
-    let (replid, database) = (point.replid, point.database.unwrap_or(0));
+    let replid = point.replid;
+    let database = point.database.unwrap_or(0);
     for (waiting, reader) in streamed.iter().chain(&filed).cloned().zip(point.readers.drain(..)) {
         shared.counters.sync_full.fetch_add(1, Relaxed);
         let source = reader.map(|reader| PayloadSource { replid, reader, database, streamer });
@@ -104,7 +107,8 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
             None => fail_payload(cx, waiting.address),
         });
     }
-    let mut sinks: Vec<_> = streamed.iter().map(|it| Sink::Replica(it.address, deliver)).collect();
+    let mut sinks: Vec<_> =
+        streamed.iter().map(|waiting| Sink::Replica(waiting.address, deliver)).collect();
     // Replicas that need a length prefix are served from a temporary file.
     let mut file = None;
     if !filed.is_empty() {

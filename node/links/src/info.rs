@@ -18,7 +18,8 @@ pub fn write_section(cx: &impl Context, is_for_sentinel: bool, text: &mut String
     fields!(text, "role": if follows { "slave" } else { "master" });
     if follows {
         let follower = shared.follower();
-        let (link, is_up) = (follower.report().clone(), follower.is_live());
+        let link = follower.report().clone();
+        let is_up = follower.is_live();
         drop(follower);
         let sync = *lock(&shared.incoming);
         let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
@@ -33,7 +34,8 @@ pub fn write_section(cx: &impl Context, is_for_sentinel: bool, text: &mut String
             "slave_repl_offset": log.end(),
         );
         if let Some(sync) = sync {
-            let (total, read) = (sync.total_bytes as i64, sync.read_bytes as i64);
+            let total = sync.total_bytes as i64;
+            let read = sync.read_bytes as i64;
             let percent = sync.progress.percent();
             fields!(text,
                 "master_sync_total_bytes": if total > 0 { total } else { -1 },
@@ -113,7 +115,8 @@ fn write_quorum(cx: &impl Context, text: &mut String) {
     let shared = &cx.replication().shared;
     let has_aof = shared.persistence.aof().synced().is_some();
     let machine = shared.synchronous.machine();
-    let (state, members) = (machine.state(), machine.members());
+    let state = machine.state();
+    let members = machine.members();
     if machine.status() == Status::Off {
         return;
     }
@@ -132,7 +135,7 @@ fn write_quorum(cx: &impl Context, text: &mut String) {
     if let Some(offset) = machine.commit_offset() {
         fields!(text,
             "quorum_connected_members":
-                members.iter().filter(|it| it.is_connected == Some(true)).count(),
+                members.iter().filter(|report| report.is_connected == Some(true)).count(),
             "quorum_commit_offset": offset.min(shared.history.log.end()),
         );
     }
@@ -143,7 +146,9 @@ fn write_quorum(cx: &impl Context, text: &mut String) {
             Some(false) => "disconnected",
             None => "unknown",
         };
-        let (id, ip, port) = (member.id, member.address.host(), member.address.port());
+        let id = member.id;
+        let ip = member.address.host();
+        let port = member.address.port();
         let _ = write!(text, "quorum_member{number}:id={id},ip={ip},port={port},state={state}\r\n");
     }
 }

@@ -30,7 +30,8 @@ pub async fn obtain_ticket(
     attempt: u64,
 ) -> Result<Option<Ticket>, NotJoined> {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    let (synchronous, follower) = (&shared.synchronous, || shared.follower());
+    let synchronous = &shared.synchronous;
+    let follower = || shared.follower();
     let is_invited = synchronous.is_invited.swap(false, Relaxed);
     let fetch_ticket = synchronous.machine().fetch_ticket();
     let is_configured = cx.borrow().config().replication.min_sync_replicas > 0;
@@ -57,9 +58,9 @@ pub async fn obtain_ticket(
             Join::Proceed(ticket) => {
                 if ticket.is_some() && shared.history.has_diverged() {
                     // Only a full sync makes the data match the log again.
-                    shared
-                        .history
-                        .update(|it| it.require_full_sync(ringfort_process::random::replid()));
+                    shared.history.update(|history| {
+                        history.require_full_sync(ringfort_process::random::replid())
+                    });
                 }
                 return Ok(ticket);
             }
@@ -90,7 +91,7 @@ pub async fn obtain_ticket(
 
 fn fail_join(cx: &Handle<impl Context>, reason: String) -> NotJoined {
     ringfort_server::warning!("Cannot join the MASTER's term: {reason}");
-    update_follower(&mut *cx.borrow_mut(), |it, _| it.handle_handshake_error(reason));
+    update_follower(&mut *cx.borrow_mut(), |follower, _| follower.handle_handshake_error(reason));
     NotJoined
 }
 

@@ -365,7 +365,8 @@ impl LinksShared {
         seed: u64,
     ) -> Result<LinksShared, String> {
         let synchronous = Arc::new(Synchronous::open(&config.current(), workers, seed)?);
-        let (member, own_history) = (Arc::clone(&synchronous), Arc::clone(&history));
+        let member = Arc::clone(&synchronous);
+        let own_history = Arc::clone(&history);
         persistence.aof().set_checkpoint_source(Arc::new(move || {
             let (offset, summary) = member.is_member().then(|| member.log_end(&own_history))?;
             Some(Checkpoint { offset, summary: summary? })

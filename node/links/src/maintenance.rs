@@ -67,7 +67,7 @@ fn trim_log(cx: &mut impl Context, is_exporting: bool) {
         "Freed the backlog, which no replica has used for {} seconds",
         config.repl_backlog_ttl_seconds
     );
-    shared.history.update(|it| it.stop_log(ringfort_process::random::replid()));
+    shared.history.update(|history| history.stop_log(ringfort_process::random::replid()));
     cx.post_all(|cx| {
         cx.keyspace_mut().propagated.enabled = false;
         cx.keyspace_mut().propagated.clear();

@@ -54,7 +54,8 @@ pub fn full_resync_line(replid: &Replid, offset: u64) -> String {
 pub fn begin_payload(cx: &mut impl Context, waiting: &WaitingReplica, source: PayloadSource) {
     let WaitingReplica { address, replica, framing, .. } = waiting;
     let PayloadSource { replid, reader, database, streamer } = source;
-    let (now_ms, offset) = (cx.now().mono_ms(), reader.offset());
+    let now_ms = cx.now().mono_ms();
+    let offset = reader.offset();
     if connection_at(cx, *address).is_none() {
         return;
     }
@@ -65,7 +66,9 @@ pub fn begin_payload(cx: &mut impl Context, waiting: &WaitingReplica, source: Pa
         _ if waiting.by_sync => String::new(),
         _ => full_resync_line(&replid, offset),
     };
-    let (mut own_reader, mut transfer, mut end_mark) = (None, None, None);
+    let mut own_reader = None;
+    let mut transfer = None;
+    let mut end_mark = None;
     if *framing == Framing::Interleaved {
         let begun = Transfer::begin(cx, replica, *address, reader, streamer);
         first = format!("+INTERLEAVED {replid} {offset} {}\r\n", begun.token);
@@ -83,7 +86,8 @@ pub fn begin_payload(cx: &mut impl Context, waiting: &WaitingReplica, source: Pa
     let Some(connection) = cx.server_mut().connection(address.index) else { return };
     connection.output_mut().extend_from_slice(first.as_bytes());
     let Some(session) = connection.kind_mut().replica_mut() else { return };
-    (session.transfer, session.streamer) = (transfer, streamer);
+    session.transfer = transfer;
+    session.streamer = streamer;
     let is_rdb_only = session.rdb_only;
     session.update(|feed| {
         feed.handle_snapshot_point(own_reader, now_ms);
@@ -117,7 +121,7 @@ fn queue_payload(
 ) -> bool {
     let session = session_at(cx, address);
     let is_queued =
-        session.is_some_and(|it| it.update(|feed| feed.handle_snapshot(pieces, is_last)));
+        session.is_some_and(|session| session.update(|feed| feed.handle_snapshot(pieces, is_last)));
     if is_queued {
         cx.server_mut().list_dirty(address.index);
     }
@@ -176,7 +180,7 @@ async fn feed_file(
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         left = left.saturating_sub(read.len() as u64);
-        let pieces = read.chunks(PAYLOAD_BYTES_MAX).map(|it| read.slice_ref(it)).collect();
+        let pieces = read.chunks(PAYLOAD_BYTES_MAX).map(|piece| read.slice_ref(piece)).collect();
         if !queue_payload(&mut *cx.borrow_mut(), address, pieces, left == 0) {
             break;
         }

@@ -61,7 +61,7 @@ impl<C: Context> PeerHandler<C> for Peers {
         let waits = connection.wait() != Wait::None || FromPrimary::is_held(cx, connection);
         let bytes_max = if is_planning(connection) { PLAN_BYTES_MAX } else { INPUT_PAUSE_BYTES };
         let is_dispatching =
-            connection.kind().link().is_some_and(|it| it.parallel.is_dispatching());
+            connection.kind().link().is_some_and(|link| link.parallel.is_dispatching());
         waits && connection.input().len() > bytes_max
             || is_dispatching && connection.is_receiving_paused()
             || connection.kind().link().is_some_and(|link| is_ahead(cx, link))

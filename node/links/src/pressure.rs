@@ -13,7 +13,7 @@ pub(crate) fn produced(cx: &impl Context) -> Produced {
     let workers = cx.counters().iter();
     Produced {
         log_end: cx.history().log.readable_end(),
-        old_value_bytes: workers.map(|it| it.handed_over_bytes.load(Relaxed) as u64).sum(),
+        old_value_bytes: workers.map(|worker| worker.handed_over_bytes.load(Relaxed) as u64).sum(),
     }
 }
 
@@ -25,9 +25,11 @@ fn pressure(cx: &impl Context) -> Pressure {
     if !replication.may_throttle.load(Relaxed) {
         return Pressure::None;
     }
-    let (produced, now_ms) = (produced(cx), cx.now().mono_ms());
+    let produced = produced(cx);
+    let now_ms = cx.now().mono_ms();
     let replicas = replication.replicas();
-    let pressures = replicas.iter().map(|it| lock(&it.throttle).pressure(produced, now_ms));
+    let pressures =
+        replicas.iter().map(|replica| lock(&replica.throttle).pressure(produced, now_ms));
     pressures.max().unwrap_or(Pressure::None)
 }
 

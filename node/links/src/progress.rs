@@ -43,7 +43,7 @@ fn outgoing(cx: &impl Context) -> Vec<Progress> {
         replica.stage() == ReplicaStage::Receiving
             && transfers.iter().all(|transfer| transfer.replica.id != replica.id)
     });
-    others.map(|_| scanned).chain(transfers.iter().map(|it| it.progress())).collect()
+    others.map(|_| scanned).chain(transfers.iter().map(|transfer| transfer.progress())).collect()
 }
 
 /// Appends the fields about full syncs in both directions. The percentage is that of the slowest.
@@ -51,7 +51,7 @@ pub fn write_info(cx: &impl Context, text: &mut String) {
     let replication = &cx.replication().shared;
     let incoming = *lock(&replication.incoming);
     let mut all = outgoing(cx);
-    all.extend(incoming.map(|it| it.progress));
+    all.extend(incoming.map(|sync| sync.progress));
     let suspended = transfers::suspended(cx).len();
     let slowest = all.iter().min().copied().unwrap_or_default();
     fields!(text,
@@ -59,7 +59,7 @@ pub fn write_info(cx: &impl Context, text: &mut String) {
         "full_syncs_suspended": suspended + usize::from(replication.follower().is_sync_suspended()),
         "full_sync_percent": format!("{:.2}", slowest.percent()),
         "full_sync_bytes_per_second": lock(&replication.sync_rate).bytes_per_second,
-        "full_sync_buffered_bytes": incoming.map_or(0, |it| it.buffered_bytes),
+        "full_sync_buffered_bytes": incoming.map_or(0, |sync| sync.buffered_bytes),
         "full_sync_resumes": replication.counters.sync_resumed.load(Relaxed),
         "replication_throttled_writes": replication.counters.throttled_writes.load(Relaxed),
         "replication_parallel_commands": cx.stream().shared.parallel_commands.load(Relaxed),

@@ -46,9 +46,13 @@ pub fn log_grew(cx: &mut impl Context) {
 /// available, since it may spare another replica a full sync.
 pub fn trim_backlog(cx: &impl Context) {
     let shared = &cx.replication().shared;
-    let slowest = shared.replicas().iter().map(|it| it.position.load(Relaxed)).min();
+    let slowest = shared.replicas().iter().map(|replica| replica.position.load(Relaxed)).min();
     let transfers = lock(&shared.transfers);
-    let slowest = transfers.iter().map(|it| it.replica.position.load(Relaxed)).chain(slowest).min();
+    let slowest = transfers
+        .iter()
+        .map(|transfer| transfer.replica.position.load(Relaxed))
+        .chain(slowest)
+        .min();
     drop(transfers);
     let slowest = slowest.into_iter().chain(commit::retained_offset(cx)).min();
     let backlog_bytes = cx.config().replication.repl_backlog_size_bytes as u64;

@@ -67,7 +67,8 @@ pub fn replconf<C: Context>(
         return members::answer(cx, index, connection, args.at(2));
     }
     let request = parse_replconf(args)?;
-    let has_version = request.options.iter().any(|it| matches!(it, ReplconfOption::Version(_)));
+    let has_version =
+        request.options.iter().any(|option| matches!(option, ReplconfOption::Version(_)));
     let has_older_replica = request.options.contains(&ReplconfOption::OlderReplica);
     for option in request.options {
         match option {
@@ -149,7 +150,8 @@ fn control_transfer<C: Context>(
     option: ReplconfOption,
 ) {
     let index = connection.index();
-    let Some(transfer) = connection.kind().replica().and_then(|it| it.transfer.clone()) else {
+    let Some(transfer) = connection.kind().replica().and_then(|session| session.transfer.clone())
+    else {
         return;
     };
     let ReplconfOption::Received(position) = option else { return transfer.cancel(cx) };
@@ -237,7 +239,8 @@ fn synchronize<C: Context>(
     if session.filter_defaults.is_some_and(|named| named != cx.history().filter_defaults()) {
         return Err(Error::new("TRYAGAIN The stream's settings have changed during the handshake"));
     }
-    let (name, channel) = (replica.name(), session.channel);
+    let name = replica.name();
+    let channel = session.channel;
     ringfort_server::notice!("Replica {name} requests a sync");
     let reader = match (&asked, channel) {
         (Some(asked), Channel::Joining { snapshot_id }) => {
@@ -249,8 +252,9 @@ fn synchronize<C: Context>(
         _ => None,
     };
     // Replicas behind one address may share a name. One that continues has had its whole snapshot.
-    let is_own =
-        |it: &&Arc<Transfer>| it.replica.name() == name && (reader.is_none() || it.has_ended());
+    let is_own = |transfer: &&Arc<Transfer>| {
+        transfer.replica.name() == name && (reader.is_none() || transfer.has_ended())
+    };
     for transfer in transfers::suspended(cx).iter().filter(is_own) {
         transfers::cancel_because(cx, transfer, "the replica has asked for another sync");
     }
@@ -313,7 +317,8 @@ pub fn host_of(connection: &Connection<impl Context>) -> &str {
 }
 
 fn describe_replica<C: Context>(cx: &C, connection: &mut Connection<C>) -> Option<Arc<Replica>> {
-    let (id, host) = (connection.id(), host_of(connection).to_owned());
+    let id = connection.id();
+    let host = host_of(connection).to_owned();
     let session = connection.kind_mut().announced()?;
     Some(Arc::new(Replica {
         id,
@@ -357,7 +362,7 @@ fn attach<C: Context>(
     let mut replicas = cx.replication().shared.replicas();
     // A replica with two connections is listed once. So is one that resumes before this node has
     // noticed the loss of its old connection.
-    if !session.channel.is_snapshot() && replicas.iter().all(|it| it.id != replica.id) {
+    if !session.channel.is_snapshot() && replicas.iter().all(|other| other.id != replica.id) {
         replicas.push(Arc::clone(&replica));
     }
     drop(replicas);
@@ -413,7 +418,8 @@ fn continue_from<C: Context>(
     (reader, replid): (Reader, Replid),
 ) {
     let Some(session) = connection.kind_mut().announced() else { return };
-    let (shared, from) = (&cx.replication().shared, reader.offset());
+    let shared = &cx.replication().shared;
+    let from = reader.offset();
     shared.counters.sync_partial_ok.fetch_add(1, Relaxed);
     ringfort_server::notice!(
         "Replica {} gets a partial resync: {} bytes from offset {}",
@@ -460,7 +466,8 @@ fn resume_transfer<C: Context>(
 ) -> Result<(), Error> {
     let index = connection.index();
     let transfer = transfers::resume(cx, point, address_of(cx, index))?;
-    let (ResumePoint { token, position }, replica) = (point, Arc::clone(&transfer.replica));
+    let ResumePoint { token, position } = point;
+    let replica = Arc::clone(&transfer.replica);
     ringfort_server::notice!(
         "Resuming the full sync of replica {} at byte {position}",
         replica.name()

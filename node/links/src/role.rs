@@ -31,7 +31,7 @@ use crate::{Context, LinksShared};
 /// Makes the node a replica before the workers start, so that it neither accepts writes nor
 /// expires keys while it loads.
 pub fn begin_as_replica(shared: &LinksShared, host: String, port: u16) {
-    shared.history.update(|it| it.start_as_replica());
+    shared.history.update(|history| history.start_as_replica());
     shared.follower().set_primary(host, port, monotonic_us() / 1000);
 }
 
@@ -122,7 +122,7 @@ async fn nominate(cx: &Handle<impl Context>, accepts_inconsistent: bool) -> Opti
         stop_following(cx).await;
         // Check only now, because the link's last commands may have failed.
         if shared.history.is_inconsistent() && !accepts_inconsistent {
-            on_worker(cx, 0, |cx| update_follower(cx, |it, _| it.start(false))).await;
+            on_worker(cx, 0, |cx| update_follower(cx, |follower, _| follower.start(false))).await;
             return None;
         }
     }
@@ -140,7 +140,7 @@ async fn nominate(cx: &Handle<impl Context>, accepts_inconsistent: bool) -> Opti
 pub(super) async fn promote<C: Context>(cx: &Handle<C>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     shared.in_step_ms.store(0, Relaxed);
-    shared.history.update(|it| it.begin_promotion());
+    shared.history.update(|history| history.begin_promotion());
     let pause_writes = |cx: &mut C| holds::start(cx, Cause::Promotion, FOREVER);
     on_all_workers(cx, pause_writes).await;
     writes_settled(cx).await;
@@ -151,8 +151,8 @@ pub(super) async fn promote<C: Context>(cx: &Handle<C>) {
     let locked = lock_all(cx).await;
     let replid = ringfort_process::random::replid();
     // Both precede the published role: from then on this node appends its own PINGs and messages.
-    let previous = shared.history.update(|it| {
-        let previous = it.promote(replid);
+    let previous = shared.history.update(|history| {
+        let previous = history.promote(replid);
         shared.note_new_history();
         previous
     });
@@ -226,7 +226,8 @@ pub(super) async fn follow_locked<C: Context>(
     if shared.synchronous.is_member() {
         remember_primary(cx, Some((host.clone(), port))).await;
     }
-    let (primary, may_leave) = (Address::new(&host, port), how == Follow::IntoOtherShard);
+    let primary = Address::new(&host, port);
+    let may_leave = how == Follow::IntoOtherShard;
     step_locked(cx, |machine, _| machine.handle_follow(primary, may_leave)).await;
     // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
     // answer, or may share the same history.
@@ -243,7 +244,7 @@ pub(super) async fn follow_locked<C: Context>(
     }
     update_restrictions(&*cx.borrow());
     let asks_takeover = how == Follow::WithTakeover;
-    let start = move |cx: &mut C| update_follower(cx, |it, _| it.start(asks_takeover));
+    let start = move |cx: &mut C| update_follower(cx, |follower, _| follower.start(asks_takeover));
     on_worker(cx, 0, start).await;
 }
 
@@ -261,8 +262,8 @@ async fn begin_demotion<C: Context>(cx: &Handle<C>) {
         "Becoming a replica. This node keeps its replication ID and offset to try a partial \
          resync"
     );
-    let has_keys = cx.borrow().counters().iter().any(|it| it.keys.load(Relaxed) > 0);
-    shared.history.update(|it| it.demote(has_keys));
+    let has_keys = cx.borrow().counters().iter().any(|worker| worker.keys.load(Relaxed) > 0);
+    shared.history.update(|history| history.demote(has_keys));
     update_restrictions(&*cx.borrow());
     // Otherwise clients in WAIT would block forever.
     wake_ack_waiters(&mut *cx.borrow_mut());

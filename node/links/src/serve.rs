@@ -33,7 +33,8 @@ pub(super) fn add_reader(cx: &mut impl Context, index: ConnectionId) {
 }
 
 fn publish_readers(cx: &impl Context) {
-    let (word, bit) = (&cx.replication().shared.readers[cx.id() / 64], 1 << (cx.id() % 64));
+    let word = &cx.replication().shared.readers[cx.id() / 64];
+    let bit = 1 << (cx.id() % 64);
     match cx.replication().readers.is_empty() {
         true => word.fetch_and(!bit, Relaxed),
         false => word.fetch_or(bit, Relaxed),
@@ -65,7 +66,8 @@ pub fn list_readers(cx: &mut impl Context) {
 /// already in flight.
 pub fn send_to_replica<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     let log_end = cx.history().log.written_end();
-    let (now_ms, address) = (cx.now().mono_ms(), address_of(cx, connection.index()));
+    let now_ms = cx.now().mono_ms();
+    let address = address_of(cx, connection.index());
     // Send nothing more to a closing replica, or the stream might keep it open forever.
     let must_wait =
         connection.is_sending() || connection.is_closing() || !connection.output().is_empty();
@@ -89,7 +91,7 @@ pub fn send_to_replica<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     }
     if pieces.is_empty() {
         let action = session.update(|feed| feed.handle_idle(now_ms));
-        return action.into_iter().for_each(|it| perform_feed_action(cx, connection, it));
+        return action.into_iter().for_each(|action| perform_feed_action(cx, connection, action));
     }
     let bytes = pieces.iter().map(Bytes::len).sum::<usize>() as u64;
     let replication = &cx.replication().shared;
@@ -115,7 +117,8 @@ pub(super) fn perform_feed_action<C: Context>(
     connection: &mut Connection<C>,
     action: FeedAction,
 ) {
-    let Some(replica) = connection.kind().replica().and_then(|it| it.shared.clone()) else {
+    let Some(replica) = connection.kind().replica().and_then(|session| session.shared.clone())
+    else {
         return;
     };
     let name = replica.name();
@@ -148,7 +151,8 @@ pub fn replica_send_completed(
     let payload_bytes = replica.update(|feed| feed.handle_sent(now_ms));
     let is_drained = replica.feed().held_payload_bytes() == 0;
     let taken = replica.payload_taken.take_if(|_| is_drained);
-    let (streamer, address) = (replica.streamer, address_of(cx, index));
+    let streamer = replica.streamer;
+    let address = address_of(cx, index);
     if payload_bytes > 0 && result.is_ok() {
         cx.post(streamer, move |streamer| sink_sent(streamer, Some(address), payload_bytes));
     }
@@ -164,7 +168,10 @@ pub fn replica_send_completed(
 
 fn replica_connections(cx: &impl Context) -> Vec<ConnectionId> {
     let connections = cx.server().connections().iter();
-    connections.filter(|(_, it)| it.kind().is_replica()).map(|(index, _)| index).collect()
+    connections
+        .filter(|(_, connection)| connection.kind().is_replica())
+        .map(|(index, _)| index)
+        .collect()
 }
 
 /// Periodically sends keepalive newlines to waiting replicas, disconnects those that have timed
@@ -178,14 +185,16 @@ pub fn watch_replicas(cx: &mut impl Context) {
     older_replicas::update(cx);
     for index in replica_connections(cx) {
         let Some(connection) = cx.server_mut().connection(index) else { continue };
-        let (heard_ms, is_sending) = (connection.active_ms(), connection.is_sending());
+        let heard_ms = connection.active_ms();
+        let is_sending = connection.is_sending();
         let Some(session) = connection.kind_mut().replica_mut() else { continue };
         let Some(replica) = session.shared.clone() else { continue };
         if session.transfer.is_none() {
             let limits = limits.filter(|_| session.feed().sends_log()).map(Limits::for_stream);
             lock(&replica.throttle).set_limits(limits);
         }
-        let stalled_since_ms = session.transfer.as_ref().and_then(|it| it.stalled_since_ms());
+        let stalled_since_ms =
+            session.transfer.as_ref().and_then(|transfer| transfer.stalled_since_ms());
         let activity = Activity { heard_ms, is_sending, stalled_since_ms };
         match session.update(|feed| feed.tick(activity, timeout_ms, now_ms)) {
             Some(TimerAction::SendNewline) => connection.output_mut().push(b'\n'),
@@ -197,7 +206,8 @@ pub fn watch_replicas(cx: &mut impl Context) {
                     log_text::REPLICA_TIMED_OUT,
                     replica.name()
                 );
-                match session.transfer.as_ref().is_some_and(|it| it.survives_timeout()) {
+                match session.transfer.as_ref().is_some_and(|transfer| transfer.survives_timeout())
+                {
                     true => cx.close_connection(index),
                     false => drop_replica(cx, index),
                 }
@@ -235,7 +245,8 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
     channels::forget(cx, &session, address, replica.id);
     // The reader may be the last reference to a large part of the log, so free it
     // incrementally.
-    let (transfer, streamer) = (session.transfer.take(), session.streamer);
+    let transfer = session.transfer.take();
+    let streamer = session.streamer;
     session.into_feed().into_reader().into_iter().for_each(garbage::discard);
     ringfort_server::notice!("The link to replica {} has closed", replica.name());
     cx.replication_mut().readers.retain(|reader| *reader != index);
@@ -258,8 +269,9 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
 /// Disconnects a replica, and does not let it resume its full sync.
 pub fn drop_replica(cx: &mut impl Context, index: ConnectionId) {
     let address = address_of(cx, index);
-    let session = cx.server_mut().connection(index).and_then(|it| it.kind().replica());
-    if let Some(transfer) = session.and_then(|it| it.transfer.clone())
+    let session =
+        cx.server_mut().connection(index).and_then(|connection| connection.kind().replica());
+    if let Some(transfer) = session.and_then(|session| session.transfer.clone())
         && !transfer.has_left(address)
     {
         transfer.cancel(cx);
@@ -271,7 +283,7 @@ pub fn drop_replica(cx: &mut impl Context, index: ConnectionId) {
 pub fn drop_replicas_where(cx: &mut impl Context, is_dropped: fn(&ReplicaSession) -> bool) {
     for index in replica_connections(cx) {
         let connection = cx.server_mut().connection(index);
-        if connection.and_then(|it| it.kind().replica()).is_some_and(is_dropped) {
+        if connection.and_then(|connection| connection.kind().replica()).is_some_and(is_dropped) {
             drop_replica(cx, index);
         }
     }

@@ -50,7 +50,8 @@ impl Transfer {
         log: Reader,
         streamer: usize,
     ) -> Arc<Transfer> {
-        let (dataset_bytes, now_ms) = (cx.counted_memory_bytes(), cx.now().mono_ms());
+        let dataset_bytes = cx.counted_memory_bytes();
+        let now_ms = cx.now().mono_ms();
         let mut throttle = lock(&replica.throttle);
         throttle.set_limits(Some(Limits::for_sync(
             log.offset(),
@@ -85,7 +86,8 @@ impl Transfer {
 
     /// Takes the buffers of the next send on the connection at `address`.
     pub fn poll_send(&self, cx: &mut impl Context, address: ReplicaAddress) -> Vec<Bytes> {
-        let (now_ms, replica) = (cx.now().mono_ms(), &self.replica);
+        let now_ms = cx.now().mono_ms();
+        let replica = &self.replica;
         let priority = lock(&replica.throttle).priority(pressure::produced(cx));
         let mut state = lock(&self.state);
         let outgoing = state.poll_send(address, priority, SEND_BYTES_MAX, now_ms);
@@ -128,7 +130,7 @@ impl Transfer {
 
     fn unregister(&self, cx: &impl Context) {
         lock(&self.replica.throttle).set_limits(None);
-        lock(&cx.replication().shared.transfers).retain(|it| it.token != self.token);
+        lock(&cx.replication().shared.transfers).retain(|other| other.token != self.token);
     }
 
     /// Returns whether the replica has resumed on another connection than the one at `address`.
@@ -143,7 +145,7 @@ impl Transfer {
             return;
         }
         // Unlist it before unlocking, or this could undo a resume on another worker.
-        cx.replication().shared.replicas().retain(|it| it.id != self.replica.id);
+        cx.replication().shared.replicas().retain(|replica| replica.id != self.replica.id);
         let is_live = state.is_live();
         drop(state);
         if self.is_over_limit(cx) {
@@ -166,7 +168,9 @@ impl Transfer {
         garbage::discard(sender.finish().1);
         snapshot::forget_sink(cx, self.replica.id);
         // Defer these: the caller may be serving the connection.
-        let (handle, sink, streamer) = (cx.task_handle(), self.sink, self.streamer);
+        let handle = cx.task_handle();
+        let sink = self.sink;
+        let streamer = self.streamer;
         cx.spawn(async move {
             let mut cx = handle.borrow_mut();
             cx.post(streamer, move |cx| sinks::sink_failed(cx, Some(sink)));
@@ -182,15 +186,16 @@ impl Transfer {
     /// Checks `client-output-buffer-limit replica`, and starts or stops the timer of its soft
     /// limit.
     fn is_over_limit(&self, cx: &impl Context) -> bool {
-        let (limit, now_ms) = (cx.server().settings().output_replica, cx.now().mono_ms());
+        let limit = cx.server().settings().output_replica;
+        let now_ms = cx.now().mono_ms();
         let log_bytes = self.held_log_bytes(cx.history().log.end()) as usize;
         let bytes = log_bytes + snapshot_bytes_for(cx, self.replica.stage(), log_bytes);
-        let (hard_bytes, soft_bytes, soft_ms) = (limit.hard_bytes, limit.soft_bytes, limit.soft_ms);
-        lock(&self.state).check_limit(
-            bytes,
-            OutputLimit { hard_bytes, soft_bytes, soft_ms },
-            now_ms,
-        )
+        let limit = OutputLimit {
+            hard_bytes: limit.hard_bytes,
+            soft_bytes: limit.soft_bytes,
+            soft_ms: limit.soft_ms,
+        };
+        lock(&self.state).check_limit(bytes, limit, now_ms)
     }
 
     /// Returns whether the replica may have received the whole snapshot.
@@ -225,7 +230,7 @@ pub fn suspended(cx: &impl Context) -> Vec<Arc<Transfer>> {
 
 /// Returns the transfer that receives the snapshot's output for `sink`.
 pub fn of_sink(cx: &impl Context, sink: ReplicaAddress) -> Option<Arc<Transfer>> {
-    lock(&cx.replication().shared.transfers).iter().find(|it| it.sink == sink).cloned()
+    lock(&cx.replication().shared.transfers).iter().find(|transfer| transfer.sink == sink).cloned()
 }
 
 pub fn named(cx: &impl Context, token: Token) -> Result<Arc<Transfer>, Error> {

@@ -66,7 +66,8 @@ async fn open_socket(cx: &Handle<impl Context>) -> Option<Stream> {
     let config = cx.borrow().config().clone();
     let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
     let source = config.network.source_ip();
-    let ((host, port), is_tls) = (primary_address(&*cx.borrow()), config.tls.tls_replication);
+    let (host, port) = primary_address(&*cx.borrow());
+    let is_tls = config.tls.tls_replication;
     let socket = outgoing::open(cx, &host, port, is_tls, source, timeout).await;
     let text = ringfort_server::os_error_text;
     socket
@@ -107,7 +108,8 @@ pub(super) async fn connect<C: Context>(cx: Handle<C>, attempt: u64) {
     if !cx.borrow().replication().shared.follower().is_following() {
         return;
     }
-    let (cx, (host, port)) = (&cx, primary_address(&*cx.borrow()));
+    let cx = &cx;
+    let (host, port) = primary_address(&*cx.borrow());
     ringfort_server::notice!("Connecting to the primary at {host}:{port}");
     ringfort_server::notice!("Starting the replication handshake");
     let opened = match join::obtain_ticket(cx, attempt).await {
@@ -144,7 +146,11 @@ fn main_config(
             SyncRequest::Fresh
         }
         None => {
-            let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+            // The ID stays locked while the offset is read, so that both belong to one history.
+            let identity = shared.history.identity();
+            let replid = identity.replid();
+            let offset = shared.history.log.end();
+            drop(identity);
             ringfort_server::notice!(
                 "Asking the primary for a partial resync from {replid}:{}",
                 offset + 1
@@ -213,7 +219,8 @@ fn attach(
         has_two_channels: is_channel,
         joined: None,
     };
-    let (phase, now_ms) = (LinkPhase::Handshake(Box::new(pending)), cx.now().mono_ms());
+    let phase = LinkPhase::Handshake(Box::new(pending));
+    let now_ms = cx.now().mono_ms();
     let link = PrimaryLink { output, is_synchronous, ..PrimaryLink::new(phase, now_ms) };
     let server = cx.server_mut();
     let index = server.attach_own(socket, session, ConnectionKind::Link(link.into()), Vec::new());
@@ -244,7 +251,7 @@ pub(super) fn advance_handshake<C: Context>(
     link.phase = match outcome {
         // A small snapshot may have been installed already.
         HandshakeOutcome::Continue { replid } if incoming(cx).is_some() => {
-            incoming(cx).filter(|sync| replid.is_none_or(|it| it == sync.replid()))?;
+            incoming(cx).filter(|sync| replid.is_none_or(|replid| replid == sync.replid()))?;
             LinkPhase::Buffering
         }
         HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(cx.history()) => {
@@ -282,7 +289,8 @@ pub(super) fn advance_handshake<C: Context>(
         HandshakeOutcome::SecondChannel(ask) if !pending.has_two_channels => {
             ringfort_server::notice!("Full sync: opening a second connection for the snapshot");
             pending.has_two_channels = true;
-            let (handle, generation) = (cx.task_handle(), cx.server().generation(index));
+            let handle = cx.task_handle();
+            let generation = cx.server().generation(index);
             cx.spawn(open_channel(handle, index, generation, ask));
             if ask == SyncRequest::DualChannel {
                 return Some(used);

@@ -21,9 +21,11 @@ const ASK_TIMEOUT_MS: u64 = 5000;
 pub fn update_follower<T>(cx: &mut impl Context, input: impl FnOnce(&mut Follower, u64) -> T) -> T {
     let now_ms = cx.now().mono_ms();
     let mut follower = cx.replication().shared.follower();
-    let (was_up, timeout_before) = (follower.is_live(), follower.next_timeout_ms());
+    let was_up = follower.is_live();
+    let timeout_before = follower.next_timeout_ms();
     let result = input(&mut follower, now_ms);
-    let (is_up, timeout) = (follower.is_live(), follower.next_timeout_ms());
+    let is_up = follower.is_live();
+    let timeout = follower.next_timeout_ms();
     let actions: Vec<_> = std::iter::from_fn(|| follower.poll_action()).collect();
     drop(follower);
     if is_up != was_up {

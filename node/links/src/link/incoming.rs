@@ -100,7 +100,10 @@ impl Receive {
 
     fn is_ahead(&self) -> bool {
         self.loader.as_ref().is_some_and(Loader::is_ahead)
-            || self.file.as_ref().is_some_and(|it| it.sink.queued_bytes() > FILE_QUEUE_BYTES_MAX)
+            || self
+                .file
+                .as_ref()
+                .is_some_and(|file| file.sink.queued_bytes() > FILE_QUEUE_BYTES_MAX)
     }
 
     fn log_start(&self, announced_bytes: Option<u64>) {
@@ -162,7 +165,8 @@ impl IncomingSync {
         let (Framing::Bulk(bulk), Some(receive)) = (&mut self.framing, &mut self.receive) else {
             return Ok(data.len());
         };
-        let (had_begun, mut written) = (bulk.has_begun(), Ok(()));
+        let had_begun = bulk.has_begun();
+        let mut written = Ok(());
         let pushed = bulk.push(data, &mut |payload| {
             if written.is_ok() {
                 written = receive.write(cx, payload);
@@ -293,14 +297,15 @@ pub(super) fn begin_sync(
         update_follower(cx, |follower, _| follower.handle_handshake_error(fault.to_owned()));
         return None;
     };
-    let is_empty =
-        cx.counters().iter().all(|it| it.keys.load(Relaxed) == 0) && cx.keyspace().is_empty();
+    let is_empty = cx.counters().iter().all(|worker| worker.keys.load(Relaxed) == 0)
+        && cx.keyspace().is_empty();
     let loading_mode = match (cx.config().replication.repl_diskless_load, is_empty) {
         (DisklessLoad::Disabled, _) | (DisklessLoad::OnEmptyDb, false) => None,
         (_, true) => Some(Cause::Loading),
         (_, false) => Some(Cause::AsyncLoading),
     };
-    let (load, is_diskless) = (load_guard.number(), loading_mode.is_some());
+    let load = load_guard.number();
+    let is_diskless = loading_mode.is_some();
     // With `key-load-delay`, tests expect a load after the transfer.
     let is_parsed = is_diskless || is_empty && cx.config().persistence.key_load_delay == 0;
     if is_parsed {
@@ -330,7 +335,8 @@ pub(super) fn begin_sync(
 }
 
 fn new_file(cx: &mut impl Context, load: u64) -> ReceivedFile {
-    let (path, (reply_to, done)) = (temporary_files::name_for_sync(), ReplyTo::new(cx.id()));
+    let path = temporary_files::name_for_sync();
+    let (reply_to, done) = ReplyTo::new(cx.id());
     let sink = FileSink::create(
         cx,
         path.clone(),
@@ -420,7 +426,8 @@ pub(super) fn link_resumed(cx: &mut impl Context, point: ResumePoint) -> Option<
 /// Fails the sync from the primary with ID `replid`.
 pub(super) fn refuse_sync(cx: &mut impl Context, replid: Replid, fault: &PersistenceError) {
     send_cancel(cx);
-    let (reason, refused) = (fault.to_string(), fault.is_permanent().then_some(replid));
+    let reason = fault.to_string();
+    let refused = fault.is_permanent().then_some(replid);
     update_follower(cx, |follower, now_ms| follower.handle_sync_failed(&reason, refused, now_ms));
     if cx.replication().shared.follower().report().refused.is_some() {
         ringfort_server::warning!(

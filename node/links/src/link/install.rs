@@ -227,14 +227,14 @@ async fn replace_data(
     let now_s = cx.borrow().now().wall_ms / 1000;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     shared.persistence.begin_loading(Some(Cause::Loading), bytes, now_s);
-    shared.history.update(|it| it.begin_replacing());
+    shared.history.update(|history| history.begin_replacing());
     load::empty_data(cx).await;
     match load::read_file(cx, file, load_guard, false, LoadPass::LoadVerified).await {
         Ok((position, _)) => {
             take_over(cx, load_guard, Duplicates::KeepLast, &position, point).await
         }
         Err(error) => {
-            shared.history.update(|it| it.lose_data(ringfort_process::random::replid()));
+            shared.history.update(|history| history.lose_data(ringfort_process::random::replid()));
             shared.persistence.aof().close();
             Err(error)
         }
@@ -265,7 +265,9 @@ async fn take_over(
             None => position.writer.map(Dialect::of_redis),
         };
         let dialect = position.named_dialect.or(announced).unwrap_or_default();
-        shared.history.update(|it| it.install_sync(point, dialect, shared.synchronous.is_member()));
+        shared
+            .history
+            .update(|history| history.install_sync(point, dialect, shared.synchronous.is_member()));
         let defaults = position.filter_defaults.or(primary.filter_defaults).unwrap_or_default();
         shared.history.update(|history| history.load_filter_defaults(defaults));
         set_primary_doubts(cx, primary.doubts_given(position.writer));
@@ -300,7 +302,7 @@ async fn make_consistent(
             return result;
         }
     }
-    shared.history.update(|it| it.complete_sync(point));
+    shared.history.update(|history| history.complete_sync(point));
     Ok(())
 }
 
@@ -360,6 +362,6 @@ impl CatchUp {
             until(cx, |cx| !is_stream_held(cx)).await;
             self.step(cx, u64::MAX).await?;
         }
-        Ok(self.applier.map(|it| it.unapplied().to_vec()).unwrap_or_default())
+        Ok(self.applier.map(|applier| applier.unapplied().to_vec()).unwrap_or_default())
     }
 }

@@ -211,7 +211,9 @@ fn receive_snapshot(cx: &mut impl Context, link: &mut PrimaryLink, data: &[u8]) 
     let used = receive_sync(cx, false, data);
     match (&link.phase, used) {
         (LinkPhase::Interleaved, None) => link.send(&CANCEL),
-        (LinkPhase::Interleaved, Some(_)) => update_follower(cx, |it, _| it.reconnect_at_once()),
+        (LinkPhase::Interleaved, Some(_)) => {
+            update_follower(cx, |follower, _| follower.reconnect_at_once())
+        }
         _ => {}
     }
     let sync = incoming(cx)?;
@@ -224,7 +226,8 @@ fn receive_snapshot(cx: &mut impl Context, link: &mut PrimaryLink, data: &[u8]) 
 
 /// Returns the database that the primary's stream has selected, or an error if this node lacks it.
 fn stream_database(cx: &impl Context) -> Result<usize, String> {
-    let (database, databases) = (cx.stream().database, cx.settings().databases);
+    let database = cx.stream().database;
+    let databases = cx.settings().databases;
     (database < databases).then_some(database).ok_or_else(|| {
         format!(
             "its stream has selected database {database}, but this node has {databases} databases"
@@ -357,7 +360,7 @@ fn forget_history_if_partial(cx: &mut impl Context, error: &FatalError) {
 }
 
 fn lose_data(shared: &LinksShared) {
-    shared.history.update(|it| it.lose_data(ringfort_process::random::replid()));
+    shared.history.update(|history| history.lose_data(ringfort_process::random::replid()));
     shared.synchronous.machine().handle_data_lost();
 }
 
@@ -405,7 +408,7 @@ pub fn acknowledge(connection: &mut Connection<impl Context>) {
 pub fn acknowledge_sync(cx: &mut impl Context) {
     let Some(index) = cx.replication().link_index else { return };
     let (replication, server) = cx.replication_and_server();
-    let link = server.connection(index).and_then(|it| it.kind_mut().link_mut());
+    let link = server.connection(index).and_then(|connection| connection.kind_mut().link_mut());
     if let Some(link) = link.filter(|link| link.is_streaming()) {
         push_ack(&mut link.output, &replication.shared);
         server.list_dirty(index);
@@ -486,9 +489,11 @@ pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
 
 /// Handles the end of the second connection. That is expected once the RDB has arrived.
 fn forget_channel(cx: &mut impl Context, index: ConnectionId) {
-    let was_current = cx.replication_mut().channel_index.take_if(|it| *it == index);
+    let was_current = cx.replication_mut().channel_index.take_if(|current| *current == index);
     if was_current.is_some() && !incoming(cx).is_some_and(|sync| sync.is_installing()) {
-        update_follower(cx, |it, _| it.abort_sync("the connection for the snapshot was lost"));
+        update_follower(cx, |follower, _| {
+            follower.abort_sync("the connection for the snapshot was lost")
+        });
         close_link(cx);
     }
 }
@@ -593,9 +598,12 @@ fn watch_connection<C: Context>(
     connection: &mut Connection<C>,
     timeout_ms: u64,
 ) -> bool {
-    let (now_ms, is_paused) = (cx.now().mono_ms(), connection.is_receiving_paused());
+    let now_ms = cx.now().mono_ms();
+    let is_paused = connection.is_receiving_paused();
     let is_main = cx.replication().link_index == Some(connection.index());
-    let Some(link) = connection.kind_mut().link_mut().filter(|it| !it.closing) else { return true };
+    let Some(link) = connection.kind_mut().link_mut().filter(|link| !link.closing) else {
+        return true;
+    };
     link.cursor.shrink();
     let is_installing = incoming(cx).is_some_and(|sync| sync.is_installing());
     let has_channel = cx.replication().channel_index.is_some();
@@ -615,11 +623,13 @@ fn watch_connection<C: Context>(
 
 /// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
 fn push_ack(output: &mut Vec<u8>, shared: &LinksShared) {
-    let (mut applied, synced) = (shared.history.log.end(), shared.persistence.aof().synced());
+    let mut applied = shared.history.log.end();
+    let synced = shared.persistence.aof().synced();
     if shared.synchronous.is_member() && shared.synchronous.machine().acknowledges_only_synced() {
         applied = applied.min(synced.unwrap_or(0));
     }
-    let (applied, synced) = (applied.to_string(), synced.map(|synced| synced.to_string()));
+    let applied = applied.to_string();
+    let synced = synced.map(|synced| synced.to_string());
     let mut words = vec!["REPLCONF", "ACK", &applied];
     words.extend(synced.iter().flat_map(|synced| ["FACK", synced]));
     if shared.has_older_replica.load(Relaxed) {

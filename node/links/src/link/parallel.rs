@@ -31,7 +31,8 @@ impl ParallelApply {
     /// Records that the link's worker has run commands itself from `start_us` to `end_us`.
     pub fn note_busy(&mut self, start_us: u64, end_us: u64) {
         if start_us > self.period_start_us + PERIOD_US {
-            (self.period_start_us, self.busy_us) = (start_us, 0);
+            self.period_start_us = start_us;
+            self.busy_us = 0;
         }
         self.busy_us += end_us - start_us;
         self.is_lagging = self.busy_us > PERIOD_US / 2;

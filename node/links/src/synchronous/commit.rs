@@ -110,8 +110,11 @@ pub(super) fn publish_all(cx: &impl Context, machine: &Machine) {
 
 /// Publishes the commit offset of the locked `machine`, and wakes the workers that wait for it.
 fn publish(cx: &impl Context, machine: &Machine) {
-    let (commit, server) = (commit(cx), cx.server());
-    let Some(offset) = machine.commit_offset().filter(|it| *it != commit.offset()) else { return };
+    let commit = commit(cx);
+    let server = cx.server();
+    let Some(offset) = machine.commit_offset().filter(|offset| *offset != commit.offset()) else {
+        return;
+    };
     commit.offset.store(offset, SeqCst);
     for (other, awaited) in commit.awaited.iter().enumerate() {
         if other != server.id() && awaited.load(SeqCst) <= offset {
@@ -123,7 +126,8 @@ fn publish(cx: &impl Context, machine: &Machine) {
 
 /// Handles a member's acknowledgement on the connection with client ID `link`.
 pub fn acknowledged(cx: &mut impl Context, ticket: &Ticket, link: u64, offset: u64) {
-    let (synced, now_ms) = (cx.persistence().aof().synced(), cx.now().mono_ms());
+    let synced = cx.persistence().aof().synced();
+    let now_ms = cx.now().mono_ms();
     let is_behind = advance(cx, |machine| {
         let is_due =
             machine.handle_synced(synced) | machine.handle_ack(ticket, link, offset, now_ms);
@@ -164,7 +168,8 @@ pub fn link_closed(cx: &mut impl Context, ticket: &Ticket, link: u64) {
 pub(super) fn append(cx: &mut impl Context, record: &Record) {
     cx.publish_propagated();
     let shared = &cx.replication().shared;
-    let (mut machine, log) = (shared.synchronous.machine(), &shared.history.log);
+    let mut machine = shared.synchronous.machine();
+    let log = &shared.history.log;
     let changes_slots = machine.slots() != record.slots.as_ref();
     machine.handle_appending(record, log.end());
     publish_all(cx, &machine);
@@ -185,7 +190,8 @@ pub fn log_end(cx: &impl Context) -> (u64, Option<LogSummary>) {
 
 /// Returns the offset from which the backlog must be kept for the index of uncommitted writes.
 pub fn retained_offset(cx: &impl Context) -> Option<u64> {
-    let (commit, end) = (commit(cx), cx.history().log.end());
+    let commit = commit(cx);
+    let end = cx.history().log.end();
     commit.is_leading().then(|| commit.offset().max(end.saturating_sub(INDEXED_BYTES_MAX)))
 }
 

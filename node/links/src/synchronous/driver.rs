@@ -61,21 +61,26 @@ pub async fn step_locked<T>(
 
 /// Calls `look` with the machine and the node's current state.
 pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) -> T) -> T {
-    let (shared, config) = (&cx.replication().shared, &cx.config().replication);
+    let shared = &cx.replication().shared;
+    let config = &cx.config().replication;
     let history = &shared.history;
     // Read first: a link that is up has installed the history that is read below.
     let follower = shared.follower();
-    let (is_linked, has_link_failed) = (follower.is_up(), follower.next_timeout_ms().is_some());
+    let is_linked = follower.is_up();
+    let has_link_failed = follower.next_timeout_ms().is_some();
     let is_receiving_snapshot = follower.awaits_data();
     drop(follower);
     let replid = history.identity().replid();
     let mut databases = cx.keyspace().databases.iter();
     let may_be_alone = config.min_sync_replicas > 0 && !shared.synchronous.commit.is_leading();
     let persistence = &cx.config().persistence;
-    let is_syncing = |it: &Replica| it.stage() != ReplicaStage::Online || it.ack.load(Relaxed) == 0;
+    let is_syncing = |replica: &Replica| {
+        replica.stage() != ReplicaStage::Online || replica.ack.load(Relaxed) == 0
+    };
     let is_sending_snapshot =
-        shared.replicas().iter().any(|it| it.ticket.is_some() && is_syncing(it));
-    let (is_exact, synced) = (history.data_matches_log(), cx.persistence().aof().synced());
+        shared.replicas().iter().any(|replica| replica.ticket.is_some() && is_syncing(replica));
+    let is_exact = history.data_matches_log();
+    let synced = cx.persistence().aof().synced();
     // Locked before the offset is read, so that no record separates the two.
     let mut machine = shared.synchronous.machine();
     let facts = Facts {
@@ -85,7 +90,7 @@ pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) 
         replid,
         offset: history.log.end(),
         is_exact: is_exact && !is_data_partial(cx),
-        is_empty: may_be_alone && databases.all(|it| it.total_len() == 0),
+        is_empty: may_be_alone && databases.all(|database| database.total_len() == 0),
         is_linked,
         is_stream_held: cx.holds().forbid(Actions::APPEND),
         may_lead: cx.is_confirmed_primary(),
@@ -114,7 +119,8 @@ pub fn request_tick(cx: &mut impl Context) {
     }
     // Worker 0 has the connections to the other members.
     cx.post(0, |cx| {
-        let (handle, shared) = (cx.task_handle(), Arc::clone(&cx.replication().shared));
+        let handle = cx.task_handle();
+        let shared = Arc::clone(&cx.replication().shared);
         cx.spawn(async move {
             step(&handle, |_, _| shared.synchronous.is_tick_queued.store(false, Relaxed)).await;
         });
@@ -208,7 +214,8 @@ async fn freeze(cx: &Handle<impl Context>) {
 }
 
 pub(crate) async fn reopen_link<C: Context>(cx: &Handle<C>) {
-    let start = |cx: &mut C| update_follower(cx, |it, _| it.start(it.asks_takeover()));
+    let start =
+        |cx: &mut C| update_follower(cx, |follower, _| follower.start(follower.asks_takeover()));
     on_worker(cx, 0, start).await;
 }
 
@@ -239,7 +246,7 @@ async fn lead(cx: &Handle<impl Context>) {
     cx.borrow_mut().adopt_slots(slots);
     promote(cx, |session| session.capabilities.quorum).await;
     begin_log(cx).await;
-    shared.history.update(|it| it.mark_whole());
+    shared.history.update(|history| history.mark_whole());
 }
 
 /// Makes this node a primary. If it is one already, disconnects the replicas that `must_reconnect`.
@@ -260,7 +267,8 @@ async fn stop_leading(cx: &Handle<impl Context>) {
     if !commit.is_leading() {
         return;
     }
-    let last_write = commit.with_pending(&shared.history.log, true, |it| it.of_any_slot());
+    let last_write =
+        commit.with_pending(&shared.history.log, true, |pending| pending.of_any_slot());
     let is_clean = last_write.max(Some(commit.slots_end())) <= Some(commit.offset())
         && gate::may_read_alone(&*cx.borrow());
     on_all_workers(cx, move |cx| gate::close(cx, is_clean)).await;

@@ -105,7 +105,9 @@ impl Gate {
         }
         let mark = &mut self.marks[at];
         if mark.scope == Scope::Nothing || mark.token != token.0 {
-            (mark.token, mark.start, mark.scope) = (token.0, start, scope);
+            mark.token = token.0;
+            mark.start = start;
+            mark.scope = scope;
             mark.slots.clear();
         } else if scope > mark.scope {
             mark.scope = scope;
@@ -138,7 +140,9 @@ pub fn note_command<C: Context>(
     command: &Command,
     prepared: &Prepared,
 ) {
-    let (spec, token, start) = (command.spec, connection.token(), connection.unsent_output_bytes());
+    let spec = command.spec;
+    let token = connection.token();
+    let start = connection.unsent_output_bytes();
     if spec.flags.contains(Flags::WRITE) {
         gate(cx).mark(index, token, start, Scope::AnySlot);
     } else if spec.only_key().is_some() && prepared.first_key > 0 {
@@ -153,7 +157,8 @@ pub fn note_command<C: Context>(
 #[inline(never)]
 fn note_other_command<C: Context>(cx: &mut C, connection: &Connection<C>, command: &Command) {
     let index = connection.index();
-    let (token, start) = (connection.token(), connection.unsent_output_bytes());
+    let token = connection.token();
+    let start = connection.unsent_output_bytes();
     let reads = match command.spec.handler {
         // Hashing all keys is worth it only if some write is uncommitted.
         Handler::Keys(_)
@@ -164,7 +169,7 @@ fn note_other_command<C: Context>(cx: &mut C, connection: &Connection<C>, comman
             return command.keys().for_each(|key| mark.add(slot_of(key)));
         }
         Handler::Session(SessionCommand::Exec) if !connection.session().watched.is_empty() => true,
-        _ => connection.session().runs_any(command, |it| it.spec.uses_data()),
+        _ => connection.session().runs_any(command, |command| command.spec.uses_data()),
     };
     if reads {
         gate(cx).mark(index, token, start, Scope::AnySlot);
@@ -181,15 +186,17 @@ pub fn note_event(cx: &mut impl Context, subscriber: Token) {
 /// Returns whether the connection has unsent replies that the gate may have to hold.
 pub fn has_undecided_replies<C: Context>(cx: &C, connection: &Connection<C>) -> bool {
     let mark = cx.replication().gate.marks.get(connection.index().number());
-    mark.is_some_and(|it| it.token == connection.token().0 && it.scope != Scope::Nothing)
+    mark.is_some_and(|mark| mark.token == connection.token().0 && mark.scope != Scope::Nothing)
 }
 
 /// Decides about the send that is beginning. Returns `None` if it needs no commit.
 #[inline(never)]
 pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) -> Option<Verdict> {
-    let (at, token) = (connection.index().number(), connection.token());
+    let at = connection.index().number();
+    let token = connection.token();
     let mark = gate(cx).marks.get_mut(at).filter(|mark| mark.token == token.0)?;
-    let (scope, start) = (mark.scope, std::mem::take(&mut mark.start));
+    let scope = mark.scope;
+    let start = std::mem::take(&mut mark.start);
     // The mark also covers the reply of a task that is still running.
     if connection.wait() != Wait::Task {
         mark.scope = Scope::Nothing;
@@ -242,8 +249,10 @@ pub(super) fn may_read_alone(cx: &impl Context) -> bool {
 }
 
 fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
-    let (shared, slots) = (&cx.replication().shared, &cx.replication().gate.marks[at].slots);
-    let (commit, log) = (&shared.synchronous.commit, &shared.history.log);
+    let shared = &cx.replication().shared;
+    let slots = &cx.replication().gate.marks[at].slots;
+    let commit = &shared.synchronous.commit;
+    let log = &shared.history.log;
     let end = log.end();
     if commit.offset() >= end {
         return 0;
@@ -308,8 +317,12 @@ pub(super) fn open<C: Context>(cx: &mut C) {
     let (Replication { gate, .. }, server) = cx.replication_and_server();
     gate.is_open = true;
     // A blocked client, or one that waits for locks, has passed `note_command` already.
-    let is_running = |it: &Connection<C>| it.wait() == Wait::Task && last_command_uses_data(it);
-    for (index, connection) in server.connections().iter().filter(|(_, it)| is_running(it)) {
+    let is_running = |connection: &Connection<C>| {
+        connection.wait() == Wait::Task && last_command_uses_data(connection)
+    };
+    for (index, connection) in
+        server.connections().iter().filter(|(_, connection)| is_running(connection))
+    {
         gate.mark(index, connection.token(), connection.unsent_output_bytes(), Scope::AnySlot);
     }
 }
@@ -329,8 +342,9 @@ pub(super) fn close(cx: &mut impl Context, is_clean: bool) {
     for mark in &mut gate.marks {
         let index = server.index_of(Token(mark.token));
         let connection = index.and_then(|index| server.connection(index));
-        let answers_write = connection
-            .is_some_and(|it| it.acknowledges_writes() && it.unsent_output_bytes() > mark.start);
+        let answers_write = connection.is_some_and(|connection| {
+            connection.acknowledges_writes() && connection.unsent_output_bytes() > mark.start
+        });
         mark.scope = match mark.scope {
             Scope::Nothing | Scope::Failed(_) => continue,
             // No replica has confirmed that this node was still the primary when the write ran.

@@ -27,7 +27,8 @@ const TIMEOUT_MS: u64 = 2000;
 /// Returns the address at which other members reach this node. The host is known only if it is
 /// configured.
 pub fn own_address(config: &Config) -> Address {
-    let (replication, cluster) = (&config.replication, &config.cluster);
+    let replication = &config.replication;
+    let cluster = &config.cluster;
     let is_tls = config.tls.tls_replication;
     let mut announced = vec![(&replication.replica_announce_ip, replication.replica_announce_port)];
     if cluster.cluster_enabled {
@@ -52,7 +53,8 @@ pub async fn send(
         heartbeat.address = own_address(cx.borrow().config());
     }
     let target = target_of(&*cx.borrow(), to.host().to_owned(), to.port());
-    let (target, text) = (Target { skips_backoff: true, ..target }, request.encode());
+    let target = Target { skips_backoff: true, ..target };
+    let text = request.encode();
     let command = [&b"REPLCONF"[..], OPTION.as_bytes(), text.as_bytes()];
     match ask(cx, &target, command, TIMEOUT_MS).await.map_err(|error| error.to_string())? {
         Value::Bulk(text) => Reply::decode(&text).ok_or_else(|| "an invalid reply".to_owned()),
@@ -107,7 +109,8 @@ pub fn answer<C: Context>(
     Ok(start_task(cx, index, connection, |client| async move {
         let _alone = shared.role_changes.lock().await;
         step_locked(&client.worker, |machine, facts| machine.handle_request(&request, facts)).await;
-        let answer = with_facts(&*client.worker.borrow(), |it, facts| it.reply(&request, facts));
+        let answer =
+            with_facts(&*client.worker.borrow(), |machine, facts| machine.reply(&request, facts));
         client.reply(|reply| reply.bulk(answer.encode().as_bytes()))
     }))
 }
@@ -136,13 +139,21 @@ async fn follow_elected(cx: &Handle<impl Context>, request: Request) {
 
 /// Closes each client after its pending replies. Sentinels and members stay connected.
 fn close_clients<C: Context>(cx: &mut C) {
-    let is_closed = |it: &Connection<C>| {
-        it.kind().is_client() && !it.session().is_sentinel() && it.last_command() != "replconf"
+    let is_closed = |connection: &Connection<C>| {
+        connection.kind().is_client()
+            && !connection.session().is_sentinel()
+            && connection.last_command() != "replconf"
     };
     let connections = cx.server().connections().iter();
-    let closed: Vec<_> = connections.filter(|(_, it)| is_closed(it)).map(|it| it.0).collect();
+    let closed: Vec<_> = connections
+        .filter(|(_, connection)| is_closed(connection))
+        .map(|(index, _)| index)
+        .collect();
     for index in closed {
-        cx.server_mut().connection(index).into_iter().for_each(|it| it.close_after_reply());
+        cx.server_mut()
+            .connection(index)
+            .into_iter()
+            .for_each(|connection| connection.close_after_reply());
         cx.server_mut().list_dirty(index);
     }
 }

@@ -28,12 +28,12 @@ pub(super) struct Announced {
 pub fn restrict_at_start(shared: &LinksShared) {
     let machine = shared.synchronous.machine();
     if machine.is_candidate() {
-        shared.history.update(|it| it.start_as_replica());
+        shared.history.update(|history| history.start_as_replica());
     }
     restrict(shared, machine.service());
     // Otherwise the first announcement also starts the pause.
     lock(&shared.synchronous.announced).service =
-        Some(machine.service()).filter(|it| *it == Service::Everything);
+        Some(machine.service()).filter(|service| *service == Service::Everything);
 }
 
 fn restrict(shared: &LinksShared, service: Service) {
