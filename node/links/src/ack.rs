@@ -108,7 +108,8 @@ pub async fn wait_for_all(cx: &Handle<impl Context>, timeout_ms: u64) {
     let mut has_asked = false;
     while replicas_at(&*cx.borrow(), end) < online {
         let Some(ack) = next_ack(cx, Some(deadline_ms)) else { break };
-        if !std::mem::replace(&mut has_asked, true) {
+        if !has_asked {
+            has_asked = true;
             request_acks(&mut *cx.borrow_mut());
         }
         ack.arrives().await;

@@ -122,7 +122,9 @@ fn release_committed(cx: &mut impl Context) {
     let (Replication { barrier, .. }, server) = cx.replication_and_server();
     let send = |held: HeldOutput| server.send_kept(held.token, held.bytes);
     let unwritten = barrier.release_committed(committed, stored, send);
-    (0..unwritten).for_each(|_| cx.persistence().aof().note_held());
+    for _ in 0..unwritten {
+        cx.persistence().aof().note_held();
+    }
 }
 
 fn release_written_to(cx: &mut impl Context, offset: u64) {

@@ -18,6 +18,9 @@ use crate::{Context, ReplicaStage, transfers};
 /// allocations: code, stacks and the allocators' free pages.
 const RESERVE_BYTES: u64 = 16 << 20;
 
+/// In addition, the counted memory divided by this is set aside.
+const RESERVE_DIVISOR: u64 = 16;
+
 /// The minimum memory allowed for snapshot and replica buffers, so that a transfer can complete in
 /// a container with little memory to spare.
 const ROOM_BYTES_MIN: u64 = 8 << 20;
@@ -25,7 +28,7 @@ const ROOM_BYTES_MIN: u64 = 8 << 20;
 /// Returns the memory that a container's limit leaves for what does not count against `maxmemory`,
 /// given the bytes that do.
 pub fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
-    let needed = counted_bytes + counted_bytes / 16 + RESERVE_BYTES;
+    let needed = counted_bytes + counted_bytes / RESERVE_DIVISOR + RESERVE_BYTES;
     container_bytes.saturating_sub(needed).max(ROOM_BYTES_MIN)
 }
 
@@ -46,6 +49,7 @@ pub fn snapshot_bytes_for(cx: &impl Context, stage: ReplicaStage, log_bytes: usi
 /// Aborts the running snapshot or disconnects lagging replicas if their buffers would exceed
 /// the container's memory limit.
 pub fn limit_buffers_to_container(cx: &mut impl Context, ledger: &Ledger) {
+    /// The minimum time between two interventions of one worker.
     const RETRY_MS: u64 = 20;
     let Some(container_bytes) = cgroup::memory_limit() else { return };
     let counted_bytes = ledger.counted_bytes();
@@ -83,13 +87,16 @@ pub fn limit_buffers_to_container(cx: &mut impl Context, ledger: &Ledger) {
 
 fn close_lagging_replicas(cx: &mut impl Context, bytes_max: u64) {
     let log_end = cx.history().log.end();
-    let lagging = cx.server().connections().iter().filter_map(|(index, connection)| {
-        let replica = connection.kind().replica()?;
-        let bytes = replica.limited_bytes(log_end);
-        let name = replica.shared.as_ref()?.name();
-        (bytes >= bytes_max).then_some((index, name, bytes))
-    });
-    for (index, name, bytes) in lagging.collect::<Vec<_>>() {
+    let mut lagging = Vec::new();
+    for (index, connection) in cx.server().connections().iter() {
+        let Some(session) = connection.kind().replica() else { continue };
+        let Some(replica) = &session.shared else { continue };
+        let bytes = session.limited_bytes(log_end);
+        if bytes >= bytes_max {
+            lagging.push((index, replica.name(), bytes));
+        }
+    }
+    for (index, name, bytes) in lagging {
         ringfort_server::warning!(
             "Disconnecting replica {name}: its {bytes} bytes of lag no longer fit the container's \
              memory limit. Lower maxmemory or raise the limit."

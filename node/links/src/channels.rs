@@ -198,15 +198,16 @@ pub fn join(
 pub fn forget(cx: &mut impl Context, session: &ReplicaSession, address: ReplicaAddress, id: u64) {
     let mut channels = lock(&cx.replication().shared.channels);
     channels.mains.retain(|(_, main)| *main != address);
-    let (Channel::Snapshot { main_id }, false) =
-        (session.channel, session.feed().has_sent_snapshot())
-    else {
+    let Channel::Snapshot { main_id } = session.channel else { return };
+    if session.feed().has_sent_snapshot() {
         return;
-    };
+    }
     let main = channels.mains.iter().find(|(key, _)| *key == main_id.unwrap_or(id)).copied();
     drop(channels);
     drop_reservations_if(cx, |reserved| reserved.snapshot_id == id);
-    main.into_iter().for_each(|(_, main)| close_at(cx, main));
+    if let Some((_, main)) = main {
+        close_at(cx, main);
+    }
 }
 
 pub fn has_reservations(cx: &impl Context) -> bool {
@@ -231,7 +232,7 @@ pub fn watch_channels(cx: &impl Context) {
 
 fn drop_reservations_if(cx: &impl Context, is_over: impl Fn(&Reservation) -> bool) {
     let reservations = &mut lock(&cx.replication().shared.channels).reservations;
-    reservations
-        .extract_if(.., |reserved| is_over(reserved))
-        .for_each(|reserved| garbage::discard(reserved.reader));
+    for reserved in reservations.extract_if(.., |reserved| is_over(reserved)) {
+        garbage::discard(reserved.reader);
+    }
 }

@@ -188,7 +188,9 @@ async fn acknowledged<C: Context, T>(
         let call = acked.as_ref().map(NextAck::call);
         let ended = client.with_connection(|cx, connection| {
             connection.end_blocking();
-            call.into_iter().for_each(|call| connection.block_on(call));
+            if let Some(call) = call {
+                connection.block_on(call);
+            }
             let is_replica = cx.history().is_replica();
             if is_replica {
                 connection.close_after_reply();
@@ -198,7 +200,8 @@ async fn acknowledged<C: Context, T>(
                 Some(Unblock::Timeout) => Some(Ok(())),
                 Some(Unblock::RoleChanged) => Some(Err(Error::ROLE_CHANGED)),
                 None if is_replica => Some(Err(Error::ROLE_CHANGED)),
-                None => is_enough.then_some(Ok(())),
+                None if is_enough => Some(Ok(())),
+                None => None,
             }
         });
         // The client may have disconnected.

@@ -64,8 +64,10 @@ pub fn start_sync_if_due(cx: &mut impl Context) {
 /// Performs one full sync: takes a snapshot and sends it to all `waiters`. With `diskless` it is
 /// streamed to the replicas that support this; all others are served from a temporary file.
 async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskless: bool) {
-    for waiting in waiters.iter_mut().filter(|_| !diskless) {
-        waiting.framing = Framing::Length;
+    if !diskless {
+        for waiting in &mut waiters {
+            waiting.framing = Framing::Length;
+        }
     }
     let versions = waiters[0].newer_versions;
     let omits = waiters.iter().all(|waiting| waiting.framing == Framing::Interleaved);

@@ -127,7 +127,9 @@ pub fn log_with_records(cx: &mut impl Context, bytes: &[u8]) {
     let records = std::mem::take(&mut cx.replication_mut().records);
     let mut machine = cx.replication().shared.synchronous.machine();
     cx.history().log.append_raw(bytes);
-    records.into_iter().for_each(|record| machine.handle_record(record));
+    for record in records {
+        machine.handle_record(record);
+    }
     drop(machine);
     request_tick(cx);
 }

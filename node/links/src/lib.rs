@@ -368,7 +368,10 @@ impl LinksShared {
         let member = Arc::clone(&synchronous);
         let own_history = Arc::clone(&history);
         persistence.aof().set_checkpoint_source(Arc::new(move || {
-            let (offset, summary) = member.is_member().then(|| member.log_end(&own_history))?;
+            if !member.is_member() {
+                return None;
+            }
+            let (offset, summary) = member.log_end(&own_history);
             Some(Checkpoint { offset, summary: summary? })
         }));
         Ok(LinksShared {
@@ -425,7 +428,10 @@ impl LinksShared {
     /// Returns when the current primary last sent data on the live stream, in monotonic
     /// milliseconds.
     pub fn in_step_ms(&self) -> Option<u64> {
-        Some(self.in_step_ms.load(Relaxed)).filter(|ms| *ms > 0)
+        match self.in_step_ms.load(Relaxed) {
+            0 => None,
+            ms => Some(ms),
+        }
     }
 
     /// Returns whether this replica has commands of its primary, but has applied none for a second.

@@ -7,6 +7,9 @@ use ringfort_server::{fields, lock};
 
 use crate::{Context, ReplicaStage, transfers};
 
+/// The shortest interval over which the rate is measured.
+const SAMPLE_MS_MIN: u64 = 500;
+
 /// Measures the bytes per second that full syncs send and receive.
 #[derive(Debug, Default)]
 pub struct RateMeter {
@@ -18,7 +21,7 @@ pub struct RateMeter {
 impl RateMeter {
     fn sample(&mut self, bytes: u64, now_ms: u64) {
         let elapsed_ms = now_ms - self.sampled_ms;
-        if elapsed_ms >= 500 {
+        if elapsed_ms >= SAMPLE_MS_MIN {
             let bytes_per_second = (bytes - self.sampled_bytes) * 1000 / elapsed_ms;
             *self = RateMeter { sampled_ms: now_ms, sampled_bytes: bytes, bytes_per_second };
         }

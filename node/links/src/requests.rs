@@ -93,7 +93,7 @@ pub fn replconf<C: Context>(
         }
     }
     if request.answered {
-        let replica = has_version.then(|| connection.kind_mut().announced()).flatten();
+        let replica = if has_version { connection.kind_mut().announced() } else { None };
         let description = replica.and_then(|replica| describe_stream(replica));
         connection.reply().simple(description.as_deref().unwrap_or("OK"));
     }
@@ -545,7 +545,9 @@ fn acknowledged<C: Context>(cx: &mut C, connection: &mut Connection<C>, offset: 
     replica.synced.fetch_max(synced, Relaxed);
     replica.ack_ms.store(cx.now().mono_ms(), Relaxed);
     let action = end_full_sync(cx, index, session);
-    if let Some(ticket) = session.ticket.filter(|_| session.stage() == ReplicaStage::Online) {
+    if let Some(ticket) = session.ticket
+        && session.stage() == ReplicaStage::Online
+    {
         commit::acknowledged(cx, &ticket, connection.id(), offset);
     }
     if let Some(action) = action {

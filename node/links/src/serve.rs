@@ -91,7 +91,10 @@ pub fn send_to_replica<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     }
     if pieces.is_empty() {
         let action = session.update(|feed| feed.handle_idle(now_ms));
-        return action.into_iter().for_each(|action| perform_feed_action(cx, connection, action));
+        if let Some(action) = action {
+            perform_feed_action(cx, connection, action);
+        }
+        return;
     }
     let bytes = pieces.iter().map(Bytes::len).sum::<usize>() as u64;
     let replication = &cx.replication().shared;
@@ -150,7 +153,7 @@ pub fn replica_send_completed(
     let Some(replica) = connection.kind_mut().replica_mut() else { return };
     let payload_bytes = replica.update(|feed| feed.handle_sent(now_ms));
     let is_drained = replica.feed().held_payload_bytes() == 0;
-    let taken = replica.payload_taken.take_if(|_| is_drained);
+    let taken = if is_drained { replica.payload_taken.take() } else { None };
     let streamer = replica.streamer;
     let address = address_of(cx, index);
     if payload_bytes > 0 && result.is_ok() {
@@ -180,7 +183,8 @@ pub fn watch_replicas(cx: &mut impl Context) {
     let now_ms = cx.now().mono_ms();
     let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
     let is_throttling = cx.config().valkey.repl_throttling_enabled;
-    let limits = cx.server().settings().output_replica.lowest_bytes().filter(|_| is_throttling);
+    let limits =
+        if is_throttling { cx.server().settings().output_replica.lowest_bytes() } else { None };
     update_may_throttle(cx, is_throttling);
     older_replicas::update(cx);
     for index in replica_connections(cx) {
@@ -190,7 +194,8 @@ pub fn watch_replicas(cx: &mut impl Context) {
         let Some(session) = connection.kind_mut().replica_mut() else { continue };
         let Some(replica) = session.shared.clone() else { continue };
         if session.transfer.is_none() {
-            let limits = limits.filter(|_| session.feed().sends_log()).map(Limits::for_stream);
+            let limits =
+                if session.feed().sends_log() { limits.map(Limits::for_stream) } else { None };
             lock(&replica.throttle).set_limits(limits);
         }
         let stalled_since_ms =
@@ -247,7 +252,9 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
     // incrementally.
     let transfer = session.transfer.take();
     let streamer = session.streamer;
-    session.into_feed().into_reader().into_iter().for_each(garbage::discard);
+    if let Some(reader) = session.into_feed().into_reader() {
+        garbage::discard(reader);
+    }
     ringfort_server::notice!("The link to replica {} has closed", replica.name());
     cx.replication_mut().readers.retain(|reader| *reader != index);
     publish_readers(cx);
@@ -291,7 +298,11 @@ pub fn drop_replicas_where(cx: &mut impl Context, is_dropped: fn(&ReplicaSession
 
 /// Disconnects all replicas on this worker, and cancels what they could resume or join.
 pub fn close_replicas(cx: &mut impl Context) {
-    transfers::all(cx).iter().for_each(|transfer| transfer.cancel(cx));
-    replica_connections(cx).into_iter().for_each(|index| cx.close_connection(index));
+    for transfer in &transfers::all(cx) {
+        transfer.cancel(cx);
+    }
+    for index in replica_connections(cx) {
+        cx.close_connection(index);
+    }
     channels::drop_reservations(cx);
 }

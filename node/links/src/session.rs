@@ -70,7 +70,9 @@ impl ReplicaSession {
     pub(super) fn update<T>(&mut self, input: impl FnOnce(&mut Feed) -> T) -> T {
         let before = self.stage();
         let result = input(&mut self.feed);
-        if let Some(shared) = self.shared.as_ref().filter(|_| self.stage() != before) {
+        if let Some(shared) = &self.shared
+            && self.stage() != before
+        {
             shared.stage.store(self.stage() as u8, Relaxed);
         }
         result

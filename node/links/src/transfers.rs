@@ -91,11 +91,8 @@ impl Transfer {
         let priority = lock(&replica.throttle).priority(pressure::produced(cx));
         let mut state = lock(&self.state);
         let outgoing = state.poll_send(address, priority, SEND_BYTES_MAX, now_ms);
-        let Some((Outgoing { pieces, snapshot_bytes }, (sent, kept))) =
-            outgoing.zip(state.log_offsets())
-        else {
-            return Vec::new();
-        };
+        let Some(Outgoing { pieces, snapshot_bytes }) = outgoing else { return Vec::new() };
+        let Some((sent, kept)) = state.log_offsets() else { return Vec::new() };
         replica.position.store(kept, Relaxed);
         drop(state);
         lock(&replica.throttle).handle_sent(sent);
@@ -165,7 +162,8 @@ impl Transfer {
         let connection = state.connection();
         drop(state);
         self.unregister(cx);
-        garbage::discard(sender.finish().1);
+        let (_, reader) = sender.finish();
+        garbage::discard(reader);
         snapshot::forget_sink(cx, self.replica.id);
         // Defer these: the caller may be serving the connection.
         let handle = cx.task_handle();
@@ -174,7 +172,9 @@ impl Transfer {
         cx.spawn(async move {
             let mut cx = handle.borrow_mut();
             cx.post(streamer, move |cx| sinks::sink_failed(cx, Some(sink)));
-            connection.into_iter().for_each(|address| close_at(&mut *cx, address));
+            if let Some(address) = connection {
+                close_at(&mut *cx, address);
+            }
         });
     }
 
@@ -253,7 +253,9 @@ pub fn resume(
         .handle_resume(address, point.position, cx.now().mono_ms())
         .map_err(|error| Error::text(format!("ERR Cannot resume the full sync: {error}")))?;
     drop(state);
-    previous.into_iter().for_each(|previous| close_at(cx, previous));
+    if let Some(previous) = previous {
+        close_at(cx, previous);
+    }
     cx.replication().shared.counters.sync_resumed.fetch_add(1, Relaxed);
     Ok(transfer)
 }
@@ -270,7 +272,9 @@ pub fn expire_transfers(cx: &mut impl Context) {
             true => Some(CancelReason::OutputLimit),
             false => lock(&transfer.state).tick(timeout_ms, is_awaited, now_ms),
         };
-        reason.into_iter().for_each(|reason| cancel_because(cx, &transfer, reason));
+        if let Some(reason) = reason {
+            cancel_because(cx, &transfer, reason);
+        }
     }
 }
 

@@ -70,9 +70,9 @@ impl Queue {
 
     fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let now;
-            (now, bytes) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.open.len()));
-            self.open.extend_from_slice(now);
+            let (fitting, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.open.len()));
+            self.open.extend_from_slice(fitting);
+            bytes = rest;
             if self.open.len() == CHUNK_BYTES {
                 let full = std::mem::replace(&mut self.open, Vec::with_capacity(CHUNK_BYTES));
                 self.chunks.push_back(full.into());
@@ -81,8 +81,13 @@ impl Queue {
     }
 
     fn pop_memory(&mut self) -> Bytes {
-        let full = self.chunks.pop_front().inspect(|_| self.departed += 1);
-        full.unwrap_or_else(|| std::mem::take(&mut self.open).into())
+        match self.chunks.pop_front() {
+            Some(full) => {
+                self.departed += 1;
+                full
+            }
+            None => std::mem::take(&mut self.open).into(),
+        }
     }
 
     /// Records that `count` chunks, from number `first`, are now at the end of the file. The reader
@@ -150,9 +155,9 @@ impl StreamBuffer {
             let bytes = queue.len().min(CHUNK_BYTES as u64);
             let allowance = queue.allowance_bytes.unwrap_or(queue.len() + CHUNK_BYTES as u64);
             queue.allowance_bytes = Some(allowance.saturating_sub(bytes.div_ceil(2)));
-            match queue.file.clone().filter(|_| !queue.stored.is_empty()) {
-                Some(file) => (file, queue.stored.start),
-                None => return Ok(queue.pop_memory()),
+            match queue.file.clone() {
+                Some(file) if !queue.stored.is_empty() => (file, queue.stored.start),
+                _ => return Ok(queue.pop_memory()),
             }
         };
         let read = move || {
@@ -185,7 +190,8 @@ impl StreamBuffer {
 
     /// Returns the disk's error if the buffer is full, and will stay so until it is read.
     pub fn overflow(&self) -> Option<String> {
-        self.0.borrow().write_error.clone().filter(|_| self.is_full())
+        let error = self.0.borrow().write_error.clone()?;
+        if self.is_full() { Some(error) } else { None }
     }
 }
 

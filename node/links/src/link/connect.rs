@@ -136,7 +136,7 @@ fn main_config(
     ticket: Option<Ticket>,
 ) -> ReplicaHandshakeConfig {
     let shared = Arc::clone(&cx.replication().shared);
-    let suspended = incoming(cx).filter(|_| request.resumes);
+    let suspended = if request.resumes { incoming(cx) } else { None };
     let ask = match suspended.and_then(|sync| sync.resume_point()) {
         Some(point) => SyncRequest::Resume(point),
         None if request.wants_snapshot => {
@@ -251,7 +251,10 @@ pub(super) fn advance_handshake<C: Context>(
     link.phase = match outcome {
         // A small snapshot may have been installed already.
         HandshakeOutcome::Continue { replid } if incoming(cx).is_some() => {
-            incoming(cx).filter(|sync| replid.is_none_or(|replid| replid == sync.replid()))?;
+            let snapshot_replid = incoming(cx)?.replid();
+            if replid.is_some_and(|replid| replid != snapshot_replid) {
+                return None;
+            }
             LinkPhase::Buffering
         }
         HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(cx.history()) => {

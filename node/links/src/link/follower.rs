@@ -31,14 +31,18 @@ pub fn update_follower<T>(cx: &mut impl Context, input: impl FnOnce(&mut Followe
     if is_up != was_up {
         update_stale(&cx.replication().shared, is_up);
     }
-    if let Some(at_ms) = timeout.filter(|_| timeout != timeout_before) {
+    if let Some(at_ms) = timeout
+        && timeout != timeout_before
+    {
         let handle = cx.task_handle();
         cx.spawn(async move {
             sleep_ms(&handle, at_ms - now_ms).await;
             tick_follower(&mut *handle.borrow_mut());
         });
     }
-    actions.into_iter().for_each(|action| perform(cx, action));
+    for action in actions {
+        perform(cx, action);
+    }
     result
 }
 

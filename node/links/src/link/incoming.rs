@@ -94,7 +94,9 @@ pub struct SyncReport {
 
 impl Receive {
     fn write(&mut self, cx: &mut impl Context, bytes: &[u8]) -> Result<(), PersistenceError> {
-        self.file.iter().for_each(|file| file.sink.write([bytes::Bytes::copy_from_slice(bytes)]));
+        if let Some(file) = &self.file {
+            file.sink.write([bytes::Bytes::copy_from_slice(bytes)]);
+        }
         self.loader.as_mut().map_or(Ok(()), |loader| loader.feed(cx, bytes))
     }
 
@@ -201,7 +203,10 @@ impl IncomingSync {
     /// stop the RDB, without which the buffer is never read.
     fn overflow(&self) -> Option<String> {
         let blocks_rdb = self.receive.is_some() && matches!(self.framing, Framing::Interleaved(_));
-        self.buffer.as_ref().filter(|_| blocks_rdb)?.overflow()
+        if !blocks_rdb {
+            return None;
+        }
+        self.buffer.as_ref()?.overflow()
     }
 
     fn install(&mut self, cx: &mut impl Context, consistent_at: u64) {
@@ -215,7 +220,10 @@ impl IncomingSync {
     /// Has the connections receive again when the other workers have caught up with the loader.
     fn resume_when_loaded<C: Context>(&mut self, cx: &mut C) {
         let in_flight = self.loader().and_then(|loader| loader.in_flight_if_full());
-        let Some(in_flight) = in_flight.filter(|_| !self.awaits_loader) else { return };
+        let Some(in_flight) = in_flight else { return };
+        if self.awaits_loader {
+            return;
+        }
         self.awaits_loader = true;
         let handle = cx.task_handle();
         cx.spawn(async move {
@@ -223,7 +231,9 @@ impl IncomingSync {
             let cx = &mut *handle.borrow_mut();
             if let Some(sync) = incoming(cx) {
                 sync.awaits_loader = false;
-                sync.loader().into_iter().for_each(Loader::note_waited);
+                if let Some(loader) = sync.loader() {
+                    loader.note_waited();
+                }
             }
             resume_receiving(cx);
         });
@@ -416,8 +426,13 @@ pub(super) fn set_load_suspended(cx: &mut impl Context, is_suspended: bool) {
 
 /// Continues a suspended sync on a new link. Returns `None` if it has ended meanwhile.
 pub(super) fn link_resumed(cx: &mut impl Context, point: ResumePoint) -> Option<()> {
-    incoming(cx).filter(|sync| sync.resume_point() == Some(point))?;
-    update_follower(cx, |follower, _| follower.handle_sync_resumed()).then_some(())?;
+    if incoming(cx)?.resume_point() != Some(point) {
+        return None;
+    }
+    let is_resumed = update_follower(cx, |follower, _| follower.handle_sync_resumed());
+    if !is_resumed {
+        return None;
+    }
     ringfort_server::notice!("Full sync: resuming at byte {}", point.position);
     cx.replication().shared.counters.sync_resumed.fetch_add(1, Relaxed);
     Some(())
@@ -427,7 +442,7 @@ pub(super) fn link_resumed(cx: &mut impl Context, point: ResumePoint) -> Option<
 pub(super) fn refuse_sync(cx: &mut impl Context, replid: Replid, fault: &PersistenceError) {
     send_cancel(cx);
     let reason = fault.to_string();
-    let refused = fault.is_permanent().then_some(replid);
+    let refused = if fault.is_permanent() { Some(replid) } else { None };
     update_follower(cx, |follower, now_ms| follower.handle_sync_failed(&reason, refused, now_ms));
     if cx.replication().shared.follower().report().refused.is_some() {
         ringfort_server::warning!(

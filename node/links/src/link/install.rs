@@ -151,7 +151,10 @@ async fn install(
         Source::Staged(position) => swap_in(cx, load_guard, &position, point).await,
         Source::File(file) => replace_data(cx, load_guard, &file, point).await,
     };
-    if let (Ok(()), true, Some(catch_up)) = (&result, point.is_partial(), catch_up) {
+    if result.is_ok()
+        && point.is_partial()
+        && let Some(catch_up) = catch_up
+    {
         result = make_consistent(cx, catch_up, point).await;
         // An enabled AOF is rewritten anyway.
         let borrowed = cx.borrow();

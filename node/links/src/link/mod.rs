@@ -220,7 +220,9 @@ fn receive_snapshot(cx: &mut impl Context, link: &mut PrimaryLink, data: &[u8]) 
     if matches!(link.phase, LinkPhase::Snapshot) && sync.is_installing() {
         link.phase = LinkPhase::Finishing;
     }
-    sync.poll_confirmation(false).into_iter().for_each(|position| link.confirm(position));
+    if let Some(position) = sync.poll_confirmation(false) {
+        link.confirm(position);
+    }
     used
 }
 
@@ -228,11 +230,12 @@ fn receive_snapshot(cx: &mut impl Context, link: &mut PrimaryLink, data: &[u8]) 
 fn stream_database(cx: &impl Context) -> Result<usize, String> {
     let database = cx.stream().database;
     let databases = cx.settings().databases;
-    (database < databases).then_some(database).ok_or_else(|| {
-        format!(
+    if database >= databases {
+        return Err(format!(
             "its stream has selected database {database}, but this node has {databases} databases"
-        )
-    })
+        ));
+    }
+    Ok(database)
 }
 
 fn become_streaming<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
@@ -266,11 +269,17 @@ pub fn note_ran(connection: &mut Connection<impl Context>, end: usize) {
 /// Buffers the bytes of started commands from the primary until they can be appended to the
 /// replication log.
 pub fn note_begun<C: Context>(cx: &mut C, connection: &mut Connection<C>, bytes: &[u8]) {
-    let Some(link) = connection.kind_mut().link_mut().filter(|_| !bytes.is_empty()) else { return };
+    if bytes.is_empty() {
+        return;
+    }
+    let Some(link) = connection.kind_mut().link_mut() else { return };
     cx.stream_mut().is_applying = true;
     // In a simulation, applying takes so long that a burst makes the link lag.
     #[cfg(feature = "simulation")]
-    ringfort_net::simulation::advance_us(bytes.len() as u64 / 8);
+    {
+        const APPLIED_BYTES_PER_US: u64 = 8;
+        ringfort_net::simulation::advance_us(bytes.len() as u64 / APPLIED_BYTES_PER_US);
+    }
     link.cursor.handle_started(bytes);
 }
 
@@ -342,7 +351,9 @@ pub fn break_link_after_error<C: Context>(cx: &mut C, connection: &mut Connectio
     let Some(error) = take_fatal(cx, false, || connection.last_command() == "exec") else {
         return false;
     };
-    connection.kind_mut().link_mut().into_iter().for_each(|link| link.cursor.handle_failure());
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.cursor.handle_failure();
+    }
     break_link(cx, connection, &error.reason);
     forget_history_if_partial(cx, &error);
     true
@@ -366,8 +377,10 @@ fn lose_data(shared: &LinksShared) {
 
 /// Logs the first command of this link that is skipped.
 pub fn note_skipped(connection: &mut Connection<impl Context>, name: &str) {
-    let link = connection.kind_mut().link_mut();
-    if link.is_some_and(|link| !std::mem::replace(&mut link.has_skipped, true)) {
+    if let Some(link) = connection.kind_mut().link_mut()
+        && !link.has_skipped
+    {
+        link.has_skipped = true;
         ringfort_server::notice!(
             "Skipping '{name}' in the primary's stream because it changes no data. Further skipped \
              commands are not logged"
@@ -392,8 +405,12 @@ pub fn resume_link(cx: &mut impl Context) {
 
 /// Keeps the record of synchronous replication that a REPLCONF GETACK may carry, until it is logged.
 pub fn take_record(cx: &mut impl Context, args: &Args) {
-    let record = args.get(2).filter(|_| args.is(1, "getack")).and_then(Record::decode);
-    cx.replication_mut().records.extend(record);
+    if let Some(text) = args.get(2)
+        && args.is(1, "getack")
+        && let Some(record) = Record::decode(text)
+    {
+        cx.replication_mut().records.push(record);
+    }
 }
 
 /// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
@@ -444,7 +461,8 @@ pub fn may_close_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) ->
         return true;
     }
     let Some(link) = connection.kind_mut().link_mut() else { return true };
-    if !std::mem::replace(&mut link.closing, true) {
+    if !link.closing {
+        link.closing = true;
         cx.server_mut().sockets_mut().hang_up(connection.slot());
     }
     cx.server_mut().mark_dirty(connection.index(), connection);
@@ -613,7 +631,9 @@ fn watch_connection<C: Context>(
         Some(Keepalive::Newline) => link.output.push(b'\n'),
         Some(Keepalive::Confirmation) => {
             let position = incoming(cx).and_then(|sync| sync.poll_confirmation(true));
-            position.into_iter().for_each(|position| link.confirm(position));
+            if let Some(position) = position {
+                link.confirm(position);
+            }
         }
         Some(Keepalive::Ack) => push_ack(&mut link.output, &cx.replication().shared),
         None => {}

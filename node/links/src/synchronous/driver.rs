@@ -32,9 +32,12 @@ pub async fn step<T>(
 
 /// Tells the machine that the stored data has been loaded.
 pub async fn loaded(cx: &Handle<impl Context>) {
-    let mark = cx.borrow().replication().shared.persistence.aof().loaded_checkpoint().cloned();
+    let checkpoint =
+        cx.borrow().replication().shared.persistence.aof().loaded_checkpoint().cloned();
     step(cx, |machine, facts| {
-        mark.into_iter().for_each(|mark| machine.handle_recovered(mark.summary, facts));
+        if let Some(checkpoint) = checkpoint {
+            machine.handle_recovered(checkpoint.summary, facts);
+        }
         machine.handle_loaded(facts);
     })
     .await

@@ -150,10 +150,9 @@ fn close_clients<C: Context>(cx: &mut C) {
         .map(|(index, _)| index)
         .collect();
     for index in closed {
-        cx.server_mut()
-            .connection(index)
-            .into_iter()
-            .for_each(|connection| connection.close_after_reply());
+        if let Some(connection) = cx.server_mut().connection(index) {
+            connection.close_after_reply();
+        }
         cx.server_mut().list_dirty(index);
     }
 }

@@ -107,6 +107,8 @@ impl Synchronous {
     pub fn log_end(&self, history: &History) -> (u64, Option<LogSummary>) {
         let is_exact = history.data_matches_log();
         let machine = self.machine();
-        (history.log.end(), machine.log_summary().filter(|_| is_exact))
+        let end = history.log.end();
+        let summary = if is_exact { machine.log_summary() } else { None };
+        (end, summary)
     }
 }

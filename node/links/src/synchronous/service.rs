@@ -32,8 +32,10 @@ pub fn restrict_at_start(shared: &LinksShared) {
     }
     restrict(shared, machine.service());
     // Otherwise the first announcement also starts the pause.
-    lock(&shared.synchronous.announced).service =
-        Some(machine.service()).filter(|service| *service == Service::Everything);
+    lock(&shared.synchronous.announced).service = match machine.service() {
+        Service::Everything => Some(Service::Everything),
+        Service::Reads | Service::Nothing => None,
+    };
 }
 
 fn restrict(shared: &LinksShared, service: Service) {

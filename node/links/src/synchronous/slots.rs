@@ -15,7 +15,12 @@ pub async fn log(cx: &Handle<impl Context>, period: u64, slots: Slots) {
     let is_current = || commit::period(&*cx.borrow()) == period;
     let synchronous = cx.borrow().replication().shared.synchronous.clone();
     if is_current() && synchronous.machine().slots() != Some(&slots) {
-        step(cx, |machine, _| is_current().then(|| machine.handle_slots(slots))).await;
+        step(cx, |machine, _| {
+            if is_current() {
+                machine.handle_slots(slots);
+            }
+        })
+        .await;
     }
 }
 
@@ -24,7 +29,12 @@ pub async fn note_in_force(cx: &Handle<impl Context>, period: u64) {
     let is_current = || commit::period(&*cx.borrow()) == period;
     let synchronous = cx.borrow().replication().shared.synchronous.clone();
     if is_current() && synchronous.machine().awaits_slots() {
-        step(cx, |machine, _| is_current().then(|| machine.handle_slots_in_force())).await;
+        step(cx, |machine, _| {
+            if is_current() {
+                machine.handle_slots_in_force();
+            }
+        })
+        .await;
     }
 }
 

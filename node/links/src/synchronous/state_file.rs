@@ -26,10 +26,12 @@ impl QuorumFile {
         let name = config.replication.quorum_state_file.as_path();
         let failed = |reason: String| format!("Can't load {}: {reason}", name.display());
         let io_failed = |error: io::Error| failed(os_error_text(&error));
-        let directory =
-            Some(config.persistence.dir.as_path()).filter(|directory| directory.is_absolute());
-        let path = directory
-            .map_or_else(|| std::path::absolute(name), |directory| Ok(directory.join(name)));
+        let directory = config.persistence.dir.as_path();
+        let path = if directory.is_absolute() {
+            Ok(directory.join(name))
+        } else {
+            std::path::absolute(name)
+        };
         let own = QuorumFile { path: path.map_err(io_failed)?, locked: Mutex::default() };
         let file = match File::open(&own.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((own, None)),
