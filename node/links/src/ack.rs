@@ -18,19 +18,19 @@ const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 /// Counts the online replicas that have acknowledged `offset`.
 pub fn replicas_at(cx: &impl Context, offset: u64) -> usize {
     let replicas = cx.replication().shared.replicas();
-    let there = |replica: &&Arc<super::Replica>| {
+    let has_offset = |replica: &&Arc<super::Replica>| {
         replica.stage() == ReplicaStage::Online && replica.ack.load(Relaxed) >= offset
     };
-    replicas.iter().filter(there).count()
+    replicas.iter().filter(has_offset).count()
 }
 
 /// Counts the online replicas that have synced their AOF up to `offset`.
 pub fn replicas_synced_at(cx: &impl Context, offset: u64) -> usize {
     let replicas = cx.replication().shared.replicas();
-    let there = |replica: &&Arc<super::Replica>| {
+    let has_offset = |replica: &&Arc<super::Replica>| {
         replica.stage() == ReplicaStage::Online && replica.synced.load(Relaxed) >= offset
     };
-    replicas.iter().filter(there).count()
+    replicas.iter().filter(has_offset).count()
 }
 
 /// Wakes all tasks that wait for acknowledgements from replicas, such as WAIT, so that they

@@ -33,7 +33,7 @@ pub fn keep_output<C: Context>(
     mut bytes: Vec<u8>,
     writes: bool,
 ) -> Option<Vec<u8>> {
-    let is_gated = cx.replication().gate.has_marks();
+    let is_gated = cx.replication().gate.has_dependencies();
     let verdict = if is_gated { gate::decide(cx, connection, writes) } else { None };
     if verdict.is_none() && (!writes || cx.persistence().aof().unstored_end().is_none()) {
         return Some(bytes);

@@ -60,7 +60,7 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     let port = port.ok_or(Error::new("ERR Invalid master port"))?;
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
     // An earlier REPLICAOF NO ONE may still be waiting for a script.
-    let _alone = shared.role_changes.lock().await;
+    let _role_lock = shared.role_changes.lock().await;
     let link = shared.follower().report().clone();
     let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
     // Repeating the command on a replica that has given up makes it retry.
@@ -121,11 +121,11 @@ async fn wait_for_disks(client: &Client<impl Context>, args: &OwnedArgs) -> Resu
              and are not propagated.",
         ));
     }
-    let is_kept = || client.worker.borrow().config().persistence.appendonly;
-    let not_kept =
+    let has_aof = || client.worker.borrow().config().persistence.appendonly;
+    let no_aof =
         Error::new("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
-    if local > 0 && !is_kept() {
-        return Err(not_kept);
+    if local > 0 && !has_aof() {
+        return Err(no_aof);
     }
     let (is_synced, count) = acknowledged(client, timeout_ms, |cx, offset| {
         await_sync(cx);
@@ -134,13 +134,13 @@ async fn wait_for_disks(client: &Client<impl Context>, args: &OwnedArgs) -> Resu
             shared.persistence.aof().hurry();
         }
         let count = replicas_synced_at(cx, offset);
-        let is_hopeless = local > 0 && !cx.config().persistence.appendonly;
+        let is_aof_disabled = local > 0 && !cx.config().persistence.appendonly;
         let is_enough = (is_synced || local == 0) && count as i64 >= wanted;
-        ((is_synced, count), is_enough || is_hopeless)
+        ((is_synced, count), is_enough || is_aof_disabled)
     })
     .await?;
-    if local > 0 && !is_kept() {
-        return Err(not_kept);
+    if local > 0 && !has_aof() {
+        return Err(no_aof);
     }
     Ok(client.reply(|reply| {
         reply.array(2);
@@ -159,13 +159,13 @@ fn timeout_ms(text: &[u8], now_ms: i64) -> Result<u64, Error> {
 }
 
 /// Blocks a WAIT or WAITAOF until the connection's writes are sufficiently acknowledged, or for
-/// `timeout_ms` (0: no timeout), and returns the last result of `look`. `look` takes the log offset
+/// `timeout_ms` (0: no timeout), and returns the last result of `check`. `check` takes the log offset
 /// to reach, and returns the current result and whether it is sufficient. Never blocks in a
 /// transaction. Fails after CLIENT UNBLOCK ERROR, or if this node becomes a replica.
 async fn acknowledged<C: Context, T>(
     client: &Client<C>,
     timeout_ms: u64,
-    look: impl Fn(&mut C, u64) -> (T, bool),
+    check: impl Fn(&mut C, u64) -> (T, bool),
 ) -> Result<T, Error> {
     let cx = &client.worker;
     let wrote = client.with_connection(|_, connection| connection.has_written()).unwrap_or(false);
@@ -175,7 +175,7 @@ async fn acknowledged<C: Context, T>(
         // All of this connection's writes have been answered, so they are in the log.
         if wrote { cx.history().log.end() } else { 0 }
     };
-    let (found, is_enough) = look(&mut *cx.borrow_mut(), target);
+    let (found, is_enough) = check(&mut *cx.borrow_mut(), target);
     if is_enough || client.inside {
         return Ok(found);
     }
@@ -184,7 +184,7 @@ async fn acknowledged<C: Context, T>(
     request_acks(&mut *cx.borrow_mut());
     loop {
         let acked = next_ack(cx, deadline_ms);
-        let (found, is_enough) = look(&mut *cx.borrow_mut(), target);
+        let (found, is_enough) = check(&mut *cx.borrow_mut(), target);
         let call = acked.as_ref().map(NextAck::call);
         let ended = client.with_connection(|cx, connection| {
             connection.end_blocking();

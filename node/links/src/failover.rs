@@ -129,7 +129,7 @@ pub fn abort_if_waiting(cx: &mut impl Context) {
 /// are serialized across workers, so that the end of a pause cannot overtake its start.
 async fn run_actions<C: Context>(cx: &Handle<C>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    let _alone = shared.failover_steps.lock().await;
+    let _steps_lock = shared.failover_steps.lock().await;
     loop {
         let action = lock(&shared.failover).poll_action();
         match action {

@@ -47,7 +47,7 @@ pub async fn obtain_ticket(
         let own = members::own_address(cx.borrow().config());
         let request = synchronous.machine().join_request(own, asks_takeover);
         let reply = members::send(cx, &primary, &request.ok_or(NotJoined)?).await;
-        let alone = shared.role_changes.lock().await;
+        let role_lock = shared.role_changes.lock().await;
         if !follower().is_connecting(attempt) {
             break;
         }
@@ -83,7 +83,7 @@ pub async fn obtain_ticket(
                 return Err(fail_join(cx, reason));
             }
         };
-        drop(alone);
+        drop(role_lock);
         sleep_ms(cx, pause_ms).await;
     }
     Err(NotJoined)

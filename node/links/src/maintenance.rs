@@ -25,11 +25,11 @@ fn ping_replicas(cx: &mut impl Context) {
     let now_ms = cx.now().mono_ms();
     // A cluster advertises only replicas with a nonzero offset, so ping at once if the stream
     // is still empty.
-    let has_said_nothing = cx.config().cluster.cluster_enabled
+    let is_stream_empty = cx.config().cluster.cluster_enabled
         && shared.history.log.is_active()
         && shared.history.log.end() == 0;
     let is_due =
-        has_said_nothing || now_ms.saturating_sub(shared.pinged_ms.load(Relaxed)) >= period_ms;
+        is_stream_empty || now_ms.saturating_sub(shared.pinged_ms.load(Relaxed)) >= period_ms;
     if shared.history.is_replica() || !is_due || shared.replicas().is_empty() {
         return;
     }

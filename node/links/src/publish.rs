@@ -80,11 +80,11 @@ pub fn replicate_keyless(cx: &mut impl Context, args: &Args) {
 /// Replicates CLUSTER SETSLOT, so that a promoted replica knows which slots are migrating. Does
 /// nothing unless all replicas support it.
 pub fn replicate_set_slot(cx: &mut impl Context, args: &Args) {
-    let takes_it = {
+    let is_supported = {
         let replicas = cx.replication().shared.replicas();
         !replicas.is_empty() && replicas.iter().all(|replica| replica.reads_open_slots)
     };
-    if takes_it {
+    if is_supported {
         replicate_keyless(cx, args);
     }
 }

@@ -117,7 +117,7 @@ pub async fn become_primary_if_consistent(cx: &Handle<impl Context>) -> bool {
 
 async fn nominate(cx: &Handle<impl Context>, accepts_inconsistent: bool) -> Option<bool> {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    let _alone = shared.role_changes.lock().await;
+    let _role_lock = shared.role_changes.lock().await;
     if shared.history.is_replica() && !shared.synchronous.is_member() {
         stop_following(cx).await;
         // Check only now, because the link's last commands may have failed.
@@ -194,7 +194,7 @@ pub enum Follow {
 /// Makes this node a replica of `host:port`.
 pub async fn follow(cx: &Handle<impl Context>, host: String, port: u16, how: Follow) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    let _alone = shared.role_changes.lock().await;
+    let _role_lock = shared.role_changes.lock().await;
     follow_locked(cx, host, port, how).await;
 }
 
@@ -202,7 +202,7 @@ pub async fn follow(cx: &Handle<impl Context>, host: String, port: u16, how: Fol
 /// lock on role changes, so that this does not undo an early client's REPLICAOF.
 pub async fn follow_configured_primary(cx: &Handle<impl Context>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    let _alone = shared.role_changes.lock().await;
+    let _role_lock = shared.role_changes.lock().await;
     let primary = shared.config.current().replication.replicaof.0.clone();
     if let Some((host, port)) = primary {
         follow_locked(cx, host.to_string(), port, Follow::Plain).await;

@@ -48,11 +48,11 @@ pub async fn name_successor(cx: &Handle<impl Context>) {
     write_command(&mut order, words.into_iter());
     // Append directly, because the stream is paused and will never resume.
     append_during_pause(&mut *cx.borrow_mut(), &order);
-    let events = shared.history.log.end();
+    let order_end = shared.history.log.end();
     request_last_acks(&mut *cx.borrow_mut());
-    let knows =
-        |replica: &Replica| replica.id == successor.id && replica.ack.load(Relaxed) >= events;
-    wait_for_replica(cx, knows).await;
+    let has_order =
+        |replica: &Replica| replica.id == successor.id && replica.ack.load(Relaxed) >= order_end;
+    wait_for_replica(cx, has_order).await;
 }
 
 async fn wait_for_replica(

@@ -39,10 +39,10 @@ use crate::serve::close_replicas;
 
 /// How long clients are paused while a replica loads a file, before they get LOADING errors
 /// instead. A small dataset loads within this time.
-const FILE_PATIENCE_MS: u64 = 50;
+const FILE_PAUSE_MS: u64 = 50;
 
 /// The same while the data is partial on a replica that has served its old data until then.
-const PARTIAL_PATIENCE_MS: u64 = 5000;
+const PARTIAL_PAUSE_MS: u64 = 5000;
 
 /// The bytes of buffered log that are applied at a time.
 const REPLAYED_BYTES: usize = 256 << 10;
@@ -211,7 +211,7 @@ async fn swap_in(
     point: SyncPoint,
 ) -> Result<(), PersistenceError> {
     if point.is_partial() && !load::is_data_partial(&*cx.borrow()) {
-        pause_clients(cx, PARTIAL_PATIENCE_MS).await;
+        pause_clients(cx, PARTIAL_PAUSE_MS).await;
     }
     take_over(cx, load_guard, Duplicates::Refuse, position, point).await
 }
@@ -225,7 +225,7 @@ async fn replace_data(
 ) -> Result<(), PersistenceError> {
     ringfort_server::notice!("Full sync: discarding the previous data");
     ringfort_server::notice!("{}", log_text::FULL_SYNC_LOADING);
-    pause_clients(cx, FILE_PATIENCE_MS).await;
+    pause_clients(cx, FILE_PAUSE_MS).await;
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let now_s = cx.borrow().now().wall_ms / 1000;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());

@@ -77,7 +77,7 @@ pub struct PrimaryLink {
     /// Whether the input's complete commands have all started and ended.
     pub has_run_input: bool,
     /// The link sends its output before it closes.
-    has_farewell: bool,
+    flushes_before_closing: bool,
     /// The link was opened with a ticket of synchronous replication.
     is_synchronous: bool,
     timer: LinkTimer,
@@ -100,7 +100,7 @@ impl PrimaryLink {
             closing: false,
             has_ended: false,
             has_run_input: false,
-            has_farewell: false,
+            flushes_before_closing: false,
             is_synchronous: false,
             timer: LinkTimer::new(now_ms),
             early_log: Vec::new(),
@@ -546,7 +546,7 @@ pub fn stop(cx: &mut impl Context) {
 fn send_cancel(cx: &mut impl Context) {
     if let Some(link) = main_link(cx).filter(|link| matches!(link.phase, LinkPhase::Interleaved)) {
         link.send(&CANCEL);
-        link.has_farewell = true;
+        link.flushes_before_closing = true;
     }
 }
 
@@ -562,7 +562,7 @@ fn close_link(cx: &mut impl Context) {
 fn end_link(cx: &mut impl Context) {
     let Some(index) = cx.replication().link_index else { return };
     let Some(connection) = cx.server_mut().connection(index) else { return };
-    if connection.kind().link().is_some_and(|link| link.has_farewell) {
+    if connection.kind().link().is_some_and(|link| link.flushes_before_closing) {
         connection.close_after_reply();
         cx.server_mut().list_dirty(index);
     } else {

@@ -82,17 +82,17 @@ impl Commit {
         self.offset() >= offset
     }
 
-    /// Passes the index of the uncommitted writes to `look`. Returns `None` if another worker is
+    /// Passes the index of the uncommitted writes to `inspect`. Returns `None` if another worker is
     /// using it, unless this one `waits`.
     pub(super) fn with_pending<T>(
         &self,
         log: &Log,
         waits: bool,
-        look: impl FnOnce(&PendingWrites) -> T,
+        inspect: impl FnOnce(&PendingWrites) -> T,
     ) -> Option<T> {
         let mut pending = if waits { lock(&self.pending) } else { self.pending.try_lock().ok()? };
         pending.update(log, self.offset());
-        Some(look(&pending))
+        Some(inspect(&pending))
     }
 }
 

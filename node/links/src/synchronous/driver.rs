@@ -26,7 +26,7 @@ pub async fn step<T>(
     input: impl FnOnce(&mut Machine, &Facts) -> T,
 ) -> T {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    let _alone = shared.role_changes.lock().await;
+    let _role_lock = shared.role_changes.lock().await;
     step_locked(cx, input).await
 }
 
@@ -62,8 +62,8 @@ pub async fn step_locked<T>(
     result
 }
 
-/// Calls `look` with the machine and the node's current state.
-pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) -> T) -> T {
+/// Calls `inspect` with the machine and the node's current state.
+pub fn with_facts<T>(cx: &impl Context, inspect: impl FnOnce(&mut Machine, &Facts) -> T) -> T {
     let shared = &cx.replication().shared;
     let config = &cx.config().replication;
     let history = &shared.history;
@@ -112,7 +112,7 @@ pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) 
         allows_stale_reads: config.quorum_allow_stale_reads,
         allows_new_shard: config.quorum_allow_new_shard,
     };
-    look(&mut machine, &facts)
+    inspect(&mut machine, &facts)
 }
 
 /// Schedules a step without an input, unless one is waiting already.
@@ -273,7 +273,7 @@ async fn stop_leading(cx: &Handle<impl Context>) {
     let last_write =
         commit.with_pending(&shared.history.log, true, |pending| pending.of_any_slot());
     let is_clean = last_write.max(Some(commit.slots_end())) <= Some(commit.offset())
-        && gate::may_read_alone(&*cx.borrow());
+        && gate::may_read_unconfirmed(&*cx.borrow());
     on_all_workers(cx, move |cx| gate::close(cx, is_clean)).await;
     commit.end_leading();
 }

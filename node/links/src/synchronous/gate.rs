@@ -29,8 +29,8 @@ const SLOTS_MAX: usize = 1024;
 pub struct Gate {
     /// Whether this node is a synchronous primary.
     is_open: bool,
-    /// The marks of the connections, by index. Empty if the gate has never been open.
-    marks: Vec<Mark>,
+    /// The dependencies of the connections, by index. Empty if the gate has never been open.
+    dependencies: Vec<Dependency>,
     /// The log's end after this worker's last append, and whether that was in this iteration.
     written_to: u64,
     has_appended: bool,
@@ -38,8 +38,8 @@ pub struct Gate {
 
 /// The data that a connection's unsent and upcoming replies depend on.
 #[derive(Default)]
-struct Mark {
-    /// The mark is void for a later connection with the same index.
+struct Dependency {
+    /// The dependency is void for a later connection with the same index.
     token: u64,
     scope: Scope,
     /// The position in the output of the first reply that depends on the data.
@@ -68,7 +68,7 @@ pub enum Verdict {
     Fail { start: usize, reason: Failure },
 }
 
-impl Mark {
+impl Dependency {
     #[inline]
     fn add(&mut self, slot: Slot) {
         if self.slots.len() < SLOTS_MAX {
@@ -86,8 +86,8 @@ impl Gate {
     }
 
     #[inline]
-    pub fn has_marks(&self) -> bool {
-        !self.marks.is_empty()
+    pub fn has_dependencies(&self) -> bool {
+        !self.dependencies.is_empty()
     }
 
     /// `written_to` is the log's end after this worker's last append.
@@ -96,30 +96,39 @@ impl Gate {
         self.has_appended = std::mem::replace(&mut self.written_to, written_to) != written_to;
     }
 
-    /// Widens a connection's mark to `scope`. `start` is the current length of its output.
+    /// Widens a connection's dependency to `scope`. `start` is the current length of its output.
     #[inline(always)]
-    fn mark(&mut self, index: ConnectionId, token: Token, start: usize, scope: Scope) -> &mut Mark {
+    fn widen(
+        &mut self,
+        index: ConnectionId,
+        token: Token,
+        start: usize,
+        scope: Scope,
+    ) -> &mut Dependency {
         let at = index.number();
-        if at >= self.marks.len() {
-            return self.add_mark(at, Mark { token: token.0, scope, start, slots: Vec::new() });
+        if at >= self.dependencies.len() {
+            return self.add_dependency(
+                at,
+                Dependency { token: token.0, scope, start, slots: Vec::new() },
+            );
         }
-        let mark = &mut self.marks[at];
-        if mark.scope == Scope::Nothing || mark.token != token.0 {
-            mark.token = token.0;
-            mark.start = start;
-            mark.scope = scope;
-            mark.slots.clear();
-        } else if scope > mark.scope {
-            mark.scope = scope;
+        let dependency = &mut self.dependencies[at];
+        if dependency.scope == Scope::Nothing || dependency.token != token.0 {
+            dependency.token = token.0;
+            dependency.start = start;
+            dependency.scope = scope;
+            dependency.slots.clear();
+        } else if scope > dependency.scope {
+            dependency.scope = scope;
         }
-        mark
+        dependency
     }
 
     #[cold]
-    fn add_mark(&mut self, at: usize, mark: Mark) -> &mut Mark {
-        self.marks.resize_with(at, Mark::default);
-        self.marks.push(mark);
-        &mut self.marks[at]
+    fn add_dependency(&mut self, at: usize, dependency: Dependency) -> &mut Dependency {
+        self.dependencies.resize_with(at, Dependency::default);
+        self.dependencies.push(dependency);
+        &mut self.dependencies[at]
     }
 }
 
@@ -144,9 +153,9 @@ pub fn note_command<C: Context>(
     let token = connection.token();
     let start = connection.unsent_output_bytes();
     if spec.flags.contains(Flags::WRITE) {
-        gate(cx).mark(index, token, start, Scope::AnySlot);
+        gate(cx).widen(index, token, start, Scope::AnySlot);
     } else if spec.only_key().is_some() && prepared.first_key > 0 {
-        gate(cx).mark(index, token, start, Scope::Slots).add(prepared.slot);
+        gate(cx).widen(index, token, start, Scope::Slots).add(prepared.slot);
     } else {
         note_other_command(cx, connection, command);
     }
@@ -165,28 +174,30 @@ fn note_other_command<C: Context>(cx: &mut C, connection: &Connection<C>, comman
             if !command.has_pattern_keys()
                 && commit_offset(cx) < cx.history().log.written_end() =>
         {
-            let mark = gate(cx).mark(index, token, start, Scope::Slots);
-            return command.keys().for_each(|key| mark.add(slot_of(key)));
+            let dependency = gate(cx).widen(index, token, start, Scope::Slots);
+            return command.keys().for_each(|key| dependency.add(slot_of(key)));
         }
         Handler::Session(SessionCommand::Exec) if !connection.session().watched.is_empty() => true,
         _ => connection.session().runs_any(command, |command| command.spec.uses_data()),
     };
     if reads {
-        gate(cx).mark(index, token, start, Scope::AnySlot);
+        gate(cx).widen(index, token, start, Scope::AnySlot);
     }
 }
 
 /// Makes a subscriber's output wait for the write that has caused a keyspace event.
 pub fn note_event(cx: &mut impl Context, subscriber: Token) {
     if let Some(index) = cx.server().index_of(subscriber) {
-        gate(cx).mark(index, subscriber, 0, Scope::AnySlot).start = 0;
+        gate(cx).widen(index, subscriber, 0, Scope::AnySlot).start = 0;
     }
 }
 
 /// Returns whether the connection has unsent replies that the gate may have to hold.
 pub fn has_undecided_replies<C: Context>(cx: &C, connection: &Connection<C>) -> bool {
-    let mark = cx.replication().gate.marks.get(connection.index().number());
-    mark.is_some_and(|mark| mark.token == connection.token().0 && mark.scope != Scope::Nothing)
+    let dependency = cx.replication().gate.dependencies.get(connection.index().number());
+    dependency.is_some_and(|dependency| {
+        dependency.token == connection.token().0 && dependency.scope != Scope::Nothing
+    })
 }
 
 /// Decides about the send that is beginning. Returns `None` if it needs no commit.
@@ -194,12 +205,13 @@ pub fn has_undecided_replies<C: Context>(cx: &C, connection: &Connection<C>) -> 
 pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) -> Option<Verdict> {
     let at = connection.index().number();
     let token = connection.token();
-    let mark = gate(cx).marks.get_mut(at).filter(|mark| mark.token == token.0)?;
-    let scope = mark.scope;
-    let start = std::mem::take(&mut mark.start);
-    // The mark also covers the reply of a task that is still running.
+    let dependency =
+        gate(cx).dependencies.get_mut(at).filter(|dependency| dependency.token == token.0)?;
+    let scope = dependency.scope;
+    let start = std::mem::take(&mut dependency.start);
+    // The dependency also covers the reply of a task that is still running.
     if connection.wait() != Wait::Task {
-        mark.scope = Scope::Nothing;
+        dependency.scope = Scope::Nothing;
     }
     if scope == Scope::Nothing
         || start >= connection.sending_bytes()
@@ -211,7 +223,7 @@ pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) 
         Scope::Failed(reason) => return Some(Verdict::Fail { start, reason }),
         _ if writes => offset_for_write(cx),
         // A later acknowledgement shows that this node was still the primary (rule 19).
-        _ if !may_read_alone(cx) => {
+        _ if !may_read_unconfirmed(cx) => {
             // A primary that is being demoted can no longer ask for one.
             if cx.keyspace().settings.is_replica {
                 return Some(Verdict::Fail { start, reason: Failure::Deposed });
@@ -243,14 +255,14 @@ fn offset_for_write(cx: &mut impl Context) -> u64 {
 }
 
 #[inline]
-pub(super) fn may_read_alone(cx: &impl Context) -> bool {
+pub(super) fn may_read_unconfirmed(cx: &impl Context) -> bool {
     cx.replication().shared.synchronous.commit.has_lease()
         || cx.config().replication.quorum_allow_stale_reads
 }
 
 fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
     let shared = &cx.replication().shared;
-    let slots = &cx.replication().gate.marks[at].slots;
+    let slots = &cx.replication().gate.dependencies[at].slots;
     let commit = &shared.synchronous.commit;
     let log = &shared.history.log;
     let end = log.end();
@@ -296,7 +308,7 @@ pub fn fail<C: Context>(
         bytes.extend([b"-", text.as_bytes(), b"\r\n"].into_iter().flatten());
     }
     cx.replication().shared.synchronous.uncommitted_replies.fetch_add(replies as u64, Relaxed);
-    gate(cx).mark(connection.index(), connection.token(), 0, Scope::Failed(reason)).start = 0;
+    gate(cx).widen(connection.index(), connection.token(), 0, Scope::Failed(reason)).start = 0;
     connection.close_after_reply();
     // A client that stayed blocked would pop an element that it can no longer receive.
     if let Some(call) = connection.unblock(Unblock::Timeout) {
@@ -323,7 +335,7 @@ pub(super) fn open<C: Context>(cx: &mut C) {
     for (index, connection) in
         server.connections().iter().filter(|(_, connection)| is_running(connection))
     {
-        gate.mark(index, connection.token(), connection.unsent_output_bytes(), Scope::AnySlot);
+        gate.widen(index, connection.token(), connection.unsent_output_bytes(), Scope::AnySlot);
     }
 }
 
@@ -336,19 +348,19 @@ fn last_command_uses_data(connection: &Connection<impl Context>) -> bool {
 /// writes in the log are committed, and no other primary has served so far.
 pub(super) fn close(cx: &mut impl Context, is_clean: bool) {
     barrier::fail_uncommitted(cx, u64::MAX, Failure::Deposed);
-    let is_solitary = commit_offset(cx) == u64::MAX;
+    let is_only_member = commit_offset(cx) == u64::MAX;
     let (Replication { gate, .. }, server) = cx.replication_and_server();
     gate.is_open = false;
-    for mark in &mut gate.marks {
-        let index = server.index_of(Token(mark.token));
+    for dependency in &mut gate.dependencies {
+        let index = server.index_of(Token(dependency.token));
         let connection = index.and_then(|index| server.connection(index));
         let answers_write = connection.is_some_and(|connection| {
-            connection.acknowledges_writes() && connection.unsent_output_bytes() > mark.start
+            connection.acknowledges_writes() && connection.unsent_output_bytes() > dependency.start
         });
-        mark.scope = match mark.scope {
+        dependency.scope = match dependency.scope {
             Scope::Nothing | Scope::Failed(_) => continue,
             // No replica has confirmed that this node was still the primary when the write ran.
-            _ if answers_write && !is_solitary => Scope::Failed(Failure::Deposed),
+            _ if answers_write && !is_only_member => Scope::Failed(Failure::Deposed),
             _ if is_clean => Scope::Nothing,
             _ => Scope::Failed(Failure::Deposed),
         };

@@ -107,7 +107,7 @@ pub fn answer<C: Context>(
     }
     let shared = Arc::clone(&cx.replication().shared);
     Ok(start_task(cx, index, connection, |client| async move {
-        let _alone = shared.role_changes.lock().await;
+        let _role_lock = shared.role_changes.lock().await;
         step_locked(&client.worker, |machine, facts| machine.handle_request(&request, facts)).await;
         let answer =
             with_facts(&*client.worker.borrow(), |machine, facts| machine.reply(&request, facts));
@@ -118,7 +118,7 @@ pub fn answer<C: Context>(
 /// Follows the sender of a heartbeat. A former primary disconnects its clients, as a sentinel would.
 async fn follow_elected(cx: &Handle<impl Context>, request: Request) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    let _alone = shared.role_changes.lock().await;
+    let _role_lock = shared.role_changes.lock().await;
     let Ask::Heartbeat(Heartbeat { address, .. }) = &request.ask else { return };
     if is_failing_over(&*cx.borrow())
         || !with_facts(&*cx.borrow(), |machine, facts| machine.should_follow(&request, facts))

@@ -15,7 +15,7 @@ use crate::role::update_restrictions;
 use crate::{Context, LinksShared};
 
 /// How long commands wait before they are refused. An election takes a few milliseconds.
-const PATIENCE_MS: u64 = 1000;
+const PAUSE_MS: u64 = 1000;
 
 /// The status that the workers and the log have last been told.
 #[derive(Default)]
@@ -103,7 +103,7 @@ pub(super) async fn announce(cx: &Handle<impl Context>) {
     if Some(service) < before {
         restrict(&shared, service);
     }
-    let until_ms = ringfort_net::clock::monotonic_us() / 1000 + PATIENCE_MS;
+    let until_ms = ringfort_net::clock::monotonic_us() / 1000 + PAUSE_MS;
     on_all_workers(cx, move |cx| pause_for(cx, service, until_ms)).await;
     restrict(&shared, service);
 }
