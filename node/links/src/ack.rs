@@ -88,6 +88,7 @@ impl<C: Context> NextAck<C> {
         self.call
     }
 
+    /// Waits for the acknowledgement, or for another event that [`next_ack`] lists.
     pub async fn arrives(mut self) {
         select(&mut self.ack, &mut self.answer).await;
     }

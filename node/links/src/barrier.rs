@@ -18,6 +18,7 @@ use crate::synchronous::commit;
 use crate::synchronous::gate::{self, Failure, Verdict};
 use crate::{Context, Replication};
 
+/// A connection's replies that wait for the AOF or for a commit.
 pub struct HeldOutput {
     token: Token,
     bytes: Vec<u8>,
@@ -91,8 +92,8 @@ pub fn has_work(cx: &impl Context) -> bool {
     has_log_to_send(cx) || has_committed(cx) || has_aof_news(cx)
 }
 
-/// Like [`has_work`], for worker `id`, which has announced that it will sleep. Later progress wakes
-/// it.
+/// Like [`has_work`], for worker `id`, which has announced that it will sleep. Also registers the
+/// offsets that it waits for, so that later progress wakes it.
 #[inline]
 pub fn has_work_or_waits(replication: &Replication, aof: &AofProgress, id: usize) -> bool {
     let shared = &replication.shared;
@@ -133,7 +134,8 @@ fn release_written_to(cx: &mut impl Context, offset: u64) {
 }
 
 fn release_written(cx: &mut impl Context) {
-    // In this order, no write that was stored before the failure gets the error.
+    // Read the failure before the offset. Otherwise a write that is stored between the two reads,
+    // just before the failure, would get the error.
     let failure = cx.persistence().aof().failure();
     let stored = cx.persistence().aof().stored();
     release_written_to(cx, stored);

@@ -57,7 +57,8 @@ pub fn limit_buffers_to_container(cx: &mut impl Context, ledger: &Ledger) {
     let lagging_log_bytes = ledger.lagging_log;
     let room = room_bytes(container_bytes, counted_bytes);
     let now_ms = cx.now().mono_ms();
-    // A node that is over the limit and still runs has swap.
+    // If the counted memory alone exceeds the limit and the node still runs, the container has
+    // swap. The limit is then no reason to abort anything.
     if retained_bytes + lagging_log_bytes <= room
         || counted_bytes > container_bytes
         || now_ms < cx.replication().buffers_limited_ms + RETRY_MS

@@ -32,23 +32,22 @@ use crate::{Context, Replica};
 /// How long the log is kept for a Valkey replica's main connection, as in Valkey.
 const RESERVATION_MS: u64 = 60_000;
 
-/// What a replica uses a connection for.
+/// The purpose of a replica's connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Channel {
+    /// The replica's only connection, for both the snapshot and the log.
     #[default]
     Only,
+    /// The connection for the log.
     Main,
     /// Valkey's main connection, before its second PSYNC.
-    Joining {
-        snapshot_id: u64,
-    },
-    /// Only Redis 8 names its main connection.
-    Snapshot {
-        main_id: Option<u64>,
-    },
+    Joining { snapshot_id: u64 },
+    /// The connection for the RDB. Only Redis 8 names its main connection.
+    Snapshot { main_id: Option<u64> },
 }
 
 impl Channel {
+    /// Returns whether the connection receives only the RDB.
     pub fn is_snapshot(self) -> bool {
         matches!(self, Channel::Snapshot { .. })
     }
@@ -64,8 +63,9 @@ pub struct Channels {
     offers: Vec<Offer>,
 }
 
-/// A main connection that was told to open a snapshot connection. A replica may announce its version
-/// only on the former, as Valkey 9.0 does.
+/// A main connection that was told to open a snapshot connection. Some replicas, such as Valkey
+/// 9.0, announce their version only on the main connection, but the snapshot connection needs it to
+/// choose an RDB version.
 pub struct Offer {
     pub main_id: u64,
     pub host: String,
@@ -109,10 +109,12 @@ pub fn announce(
     Ok(())
 }
 
+/// Records that a main connection was told to open a snapshot connection.
 pub fn add_offer(cx: &impl Context, offer: Offer) {
     lock(&cx.replication().shared.channels).offers.push(offer);
 }
 
+/// Removes the offer of the main connection with client ID `main_id`, if it has one.
 pub fn remove_offer(cx: &impl Context, main_id: u64) {
     lock(&cx.replication().shared.channels).offers.retain(|offer| offer.main_id != main_id);
 }
@@ -173,8 +175,8 @@ pub fn begin_log(
     });
 }
 
-/// Takes the log that is reserved for the main connection of `snapshot_id`. That one is at
-/// `address`, and has `asked` for it.
+/// Takes the log that is reserved for the main connection of `snapshot_id`. That connection is at
+/// `address`, and `asked` is its PSYNC.
 pub fn join(
     cx: &impl Context,
     address: ReplicaAddress,
@@ -194,7 +196,8 @@ pub fn join(
 }
 
 /// Handles the closing of the connection of `session`, which has `address` and the client ID `id`.
-/// Without the whole snapshot, the replica has no use for its main connection.
+/// If a snapshot connection closes before the whole RDB is sent, the replica cannot use the log, so
+/// its main connection is closed too.
 pub fn forget(cx: &mut impl Context, session: &ReplicaSession, address: ReplicaAddress, id: u64) {
     let mut channels = lock(&cx.replication().shared.channels);
     channels.mains.retain(|(_, main)| *main != address);
@@ -210,6 +213,7 @@ pub fn forget(cx: &mut impl Context, session: &ReplicaSession, address: ReplicaA
     }
 }
 
+/// Returns whether a part of the log is kept for a main connection that has not asked for it yet.
 pub fn has_reservations(cx: &impl Context) -> bool {
     !lock(&cx.replication().shared.channels).reservations.is_empty()
 }

@@ -16,6 +16,8 @@ use crate::failover::is_failing_over;
 use crate::role::{Follow, follow_locked};
 use crate::{Context, NextAck, next_ack};
 
+/// Runs REPLICAOF, FAILOVER, WAIT, WAITAOF or ROLE, and returns the encoded reply. Panics if
+/// `which` is another command.
 pub async fn run(
     client: &Client<impl Context>,
     which: NodeCommand,
@@ -59,7 +61,8 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     let port = number::int32(args.at(2)).ok().and_then(|port| u16::try_from(port).ok());
     let port = port.ok_or(Error::new("ERR Invalid master port"))?;
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
-    // An earlier REPLICAOF NO ONE may still be waiting for a script.
+    // An earlier REPLICAOF NO ONE may still be waiting for a script. Take the lock before
+    // comparing, or this command could be ignored and the node then promoted.
     let _role_lock = shared.role_changes.lock().await;
     let link = shared.follower().report().clone();
     let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
@@ -159,8 +162,8 @@ fn timeout_ms(text: &[u8], now_ms: i64) -> Result<u64, Error> {
 }
 
 /// Blocks a WAIT or WAITAOF until the connection's writes are sufficiently acknowledged, or for
-/// `timeout_ms` (0: no timeout), and returns the last result of `check`. `check` takes the log offset
-/// to reach, and returns the current result and whether it is sufficient. Never blocks in a
+/// `timeout_ms` (0: no timeout), and returns the last result of `check`. `check` takes the log
+/// offset to reach, and returns the current result and whether it is sufficient. Never blocks in a
 /// transaction. Fails after CLIENT UNBLOCK ERROR, or if this node becomes a replica.
 async fn acknowledged<C: Context, T>(
     client: &Client<C>,
@@ -218,6 +221,7 @@ async fn acknowledged<C: Context, T>(
     }
 }
 
+/// Returns the reply to ROLE.
 fn role(client: &Client<impl Context>) -> Vec<u8> {
     let cx = client.worker.borrow();
     let shared = &cx.replication().shared;
@@ -249,6 +253,8 @@ fn role(client: &Client<impl Context>) -> Vec<u8> {
     })
 }
 
+/// The error for commands that are refused because this replica's data matches no offset of its
+/// primary's stream.
 pub const INCONSISTENT: Error = Error::new(
     "MASTERDOWN This replica has applied only a part of its master's last writes, and needs a full sync.",
 );

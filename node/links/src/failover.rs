@@ -24,7 +24,8 @@ pub fn failover_word(cx: &impl Context) -> &'static str {
 
 /// Returns the connected replicas in the form that the state machine of the FAILOVER command takes.
 fn replicas(shared: &LinksShared) -> Vec<Replica> {
-    // A synchronous shard is never handed to a replica that is not part of it.
+    // Promoting a replica that is not a member of a synchronous shard can lose committed writes, so
+    // such replicas are left out.
     let is_synchronous = shared.synchronous.is_member();
     let all = shared.replicas();
     all.iter()
@@ -60,7 +61,8 @@ fn spawn_watch(cx: &Handle<impl Context>, number: u64) {
 /// Drives failover `number`, which has paused writes, until it stops waiting for a replica.
 async fn watch(cx: Handle<impl Context>, number: u64) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    // A script that has written may outlast the timeout.
+    // A script that has written may outlast the failover's timeout. So the wait for running writes
+    // is concurrent with `watch_acks`, which checks the time.
     let settle = async {
         writes_settled(&cx).await;
         let known = replicas(&shared);
@@ -80,7 +82,8 @@ async fn watch(cx: Handle<impl Context>, number: u64) {
     select(pin!(watch_acks(&cx, &shared, number)), pin!(settle)).await;
 }
 
-/// Feeds acknowledgements and the time to the state machine, for as long as failover `number` waits.
+/// Feeds acknowledgements and the time to the state machine, for as long as failover `number`
+/// waits.
 async fn watch_acks(cx: &Handle<impl Context>, shared: &LinksShared, number: u64) {
     loop {
         let deadline_ms = lock(&shared.failover).next_timeout_ms();
@@ -155,6 +158,7 @@ async fn run_actions<C: Context>(cx: &Handle<C>) {
     }
 }
 
+/// Returns whether a FAILOVER command is in progress.
 pub fn is_failing_over(cx: &impl Context) -> bool {
     lock(&cx.replication().shared.failover).stage() != FailoverStage::NoFailover
 }

@@ -23,6 +23,7 @@ use crate::payload::{
 use crate::session::connection_at;
 use crate::synchronous::commit;
 
+/// Returns the directives that decide how and when a full sync starts.
 pub fn sync_settings(cx: &impl Context) -> SyncSettings {
     let config = &cx.config();
     SyncSettings {
@@ -44,7 +45,7 @@ pub fn start_sync_if_due(cx: &mut impl Context) {
         let mut waiting = lock(&cx.replication().shared.waiting);
         let Some(first) = waiting.first() else { return };
         let waited = cx.now().mono_ms().saturating_sub(first.since_ms);
-        // An election or a quorum may be waiting for a synchronous replica.
+        // An election or a quorum may be waiting for a synchronous replica, so it skips the delay.
         let is_urgent = waiting.iter().any(|waiting| waiting.replica.ticket.is_some());
         let is_due = (is_urgent || settings.is_due(waiting.len(), waited)) && !is_data_partial(cx);
         let ids = || waiting.iter().map(|waiting| waiting.replica.id).collect();
@@ -80,7 +81,8 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
     );
     let mut point = take_point(&cx, options).await;
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    // The version that different servers have in common may lack data that each could read.
+    // An RDB version that different servers all read may lack data that each could get in its own
+    // best version. So replicas that need another version wait for the next snapshot.
     let best_of = |versions: NewerVersions| {
         versions.best_for(point.newer_data).unwrap_or_else(|| rdb_version(&*cx.borrow(), versions))
     };

@@ -9,6 +9,8 @@ use ringfort_server::{fields, lock};
 
 use crate::{Context, ReplicaStage, progress};
 
+/// Appends the fields of the replication section to `text`. With `is_for_sentinel`, the priority
+/// and the link's downtime are adjusted to guide the choice of a replica to promote.
 pub fn write_section(cx: &impl Context, is_for_sentinel: bool, text: &mut String) {
     let shared = &cx.replication().shared;
     let config = &cx.config().replication;
@@ -46,7 +48,8 @@ pub fn write_section(cx: &impl Context, is_for_sentinel: bool, text: &mut String
             );
         }
         if !is_up {
-            // Sentinels take the time for the age of the data. A member fetches what it lacks.
+            // Sentinels treat this time as the age of the data, and would not promote an outdated
+            // replica. A member fetches the missing writes in its election, so it reports 0.
             let is_current = is_for_sentinel && shared.synchronous.is_member();
             let seconds = if is_current { 0 } else { seconds_since(link.down_since_ms) };
             fields!(text, "master_link_down_since_seconds": seconds);

@@ -121,8 +121,9 @@ pub fn check_ticket(machine: &Machine, session: &ReplicaSession) -> Requester {
     }
 }
 
-/// Appends applied `bytes` to a replica's log, and passes the records among them to the machine in
-/// the same step.
+/// Appends applied `bytes` to a replica's log, and passes the records among them to the machine.
+/// Both happen under the machine's lock, or another worker could read a log end that does not match
+/// the machine's records.
 pub fn log_with_records(cx: &mut impl Context, bytes: &[u8]) {
     let records = std::mem::take(&mut cx.replication_mut().records);
     let mut machine = cx.replication().shared.synchronous.machine();

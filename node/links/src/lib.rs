@@ -6,7 +6,7 @@
 //! | `publish`, `maintenance` | the node's own commands in the replication log, and trimming it |
 //! | `requests` | REPLCONF and PSYNC from this node's replicas |
 //! | `serve`, `session` | their connections: sending, timeouts, closing |
-//! | `full_sync`, `payload` | a snapshot for replicas, and its way to each of them |
+//! | `full_sync`, `payload` | taking a snapshot for replicas, and sending it to each |
 //! | `transfers`, `channels` | interleaved syncs, and syncs over two connections |
 //! | `buffer_limits` | bounds on what this node holds for its replicas |
 //! | `older_replicas` | whether writes need the forms that old servers accept |
@@ -81,8 +81,8 @@ pub use shutdown::ClosedLink;
 pub use successor::name_successor;
 use synchronous::Synchronous;
 
-/// All that this crate can reach of a worker. Links and replicas are connections, so that includes
-/// the server.
+/// The parts of a worker that this crate can use. They include the server, because the link to the
+/// primary and the replicas are connections.
 pub trait Context:
     ringfort_persistence::Context
     + Role<Link = PrimaryLink, Replica = ReplicaSession, Prepared = Prepared>
@@ -97,12 +97,15 @@ impl<C> Context for C where
 {
 }
 
-/// What the node `N` provides on its workers.
+/// The state and callbacks that the node `N` provides to this crate on each worker.
 pub trait Host<N>: Service {
+    /// Returns this worker's replication state.
     fn replication(&self) -> &Replication;
 
+    /// Like [`Host::replication`], for changing the state.
     fn replication_mut(&mut self) -> &mut Replication;
 
+    /// Borrows the replication state and the server at the same time.
     fn replication_and_server(&mut self) -> (&mut Replication, &mut Server<Self>);
 
     /// Returns the memory that counts against `maxmemory`.
@@ -111,8 +114,8 @@ pub trait Host<N>: Service {
     /// See [`ringfort_engine::Worker::snapshot_bytes`].
     fn snapshot_bytes(&self, ledger: &ringfort_engine::Ledger) -> u64;
 
-    /// Answers the waiting clients, because the node has stopped accepting writes. Commands that had
-    /// begun may still be running.
+    /// Answers the waiting clients, because the node has stopped accepting writes. Commands that
+    /// had begun may still be running.
     fn note_deposed(&mut self);
 
     /// Fails the commands that are blocked on keys and ends the imports of slots, because the node
@@ -130,15 +133,17 @@ pub trait Host<N>: Service {
     /// a restart. Always true outside cluster mode.
     fn is_confirmed_primary(&self) -> bool;
 
-    /// Returns whether this node is in cluster mode, and its cluster knows no other node of its shard.
+    /// Returns whether this node is in cluster mode, and its cluster knows no other node of its
+    /// shard.
     fn is_alone_in_cluster_shard(&self) -> bool;
 
+    /// Returns this node's ID in its cluster, or `None` outside cluster mode.
     fn cluster_node_id(cx: &Handle<Self>) -> impl Future<Output = Option<NodeId>>;
 
     /// Called when a replica has finished a full sync.
     fn on_replica_online(&mut self);
 
-    /// Has the cluster adopt the `slots` of the log with which this node has won an election.
+    /// Makes the cluster adopt the `slots` of the log with which this node has won an election.
     fn adopt_slots(&mut self, slots: Option<Slots>);
 
     /// Called when such an election has made this replica a primary.
@@ -159,7 +164,8 @@ pub struct LinksShared {
     replicas: Mutex<Vec<Arc<Replica>>>,
     /// The log's end when a replica that may lack field TTLs last disconnected, or `u64::MAX`.
     older_replica_left_at: AtomicU64,
-    /// Whether such a replica is below this node, or may return. Acknowledgements report it.
+    /// Whether such a replica follows this node, directly or through other replicas, or may
+    /// reconnect. Acknowledgements report this to the primary.
     has_older_replica: AtomicBool,
     /// How often the log has continued under a new replication ID.
     histories: AtomicU64,
@@ -188,6 +194,7 @@ pub struct LinksShared {
     serves_stale: AtomicBool,
     /// Replicas that wait for a full sync, in the order of their requests.
     waiting: Mutex<Vec<payload::WaitingReplica>>,
+    /// The interleaved syncs that this node sends, whether running or suspended.
     transfers: Mutex<Vec<Arc<transfers::Transfer>>>,
     channels: Mutex<channels::Channels>,
     /// Whether any replica may have a throttle with limits.
@@ -216,8 +223,9 @@ pub struct Replication {
     log_end_seen: u64,
     /// The replication log's end offset after this worker last appended to it.
     log_written_to: u64,
-    /// At its last periodic check, the link had unread input and was waiting for locks. What it
-    /// applies until the next check does not count as progress.
+    /// At its last periodic check, the link had unread input and was waiting for locks. Such a link
+    /// falls behind although it applies some commands, so they do not count as progress until the
+    /// next check.
     is_link_starved: bool,
     /// When this worker last found the snapshot and replica buffers too large for the container's
     /// memory limit, in monotonic milliseconds.
@@ -231,17 +239,19 @@ pub struct Replication {
     /// The second connection to the primary, which receives only a snapshot.
     channel_index: Option<ConnectionId>,
     incoming: Option<Box<link::IncomingSync>>,
-    /// What the last handshake has found.
+    /// The facts about the primary from the last handshake.
     primary: PrimaryFacts,
     /// The release that the last full sync's snapshot has named, and its primary's replication ID.
     snapshot_writer: Option<(Replid, RedisRelease)>,
     /// A connection to the primary has ended at CONFIG GET since the link was last up.
     skips_settings: bool,
-    /// The records in the commands that have been applied, but are not in the log yet.
+    /// The records of synchronous replication from commands that have been applied, but are not in
+    /// the log yet.
     records: Vec<Record>,
 }
 
 impl Replication {
+    /// Creates the state of a worker without replicas or a link to a primary.
     pub fn new(shared: Arc<LinksShared>) -> Replication {
         Replication {
             shared,
@@ -285,8 +295,11 @@ impl Replication {
 /// Replication counters for INFO.
 #[derive(Debug, Default)]
 pub struct Counters {
+    /// The number of full syncs that this node has started for replicas.
     pub sync_full: AtomicU64,
+    /// The number of partial resynchronizations that this node has accepted.
     pub sync_partial_ok: AtomicU64,
+    /// The number of partial resynchronizations that this node has refused.
     pub sync_partial_err: AtomicU64,
     /// The number of interleaved syncs that were resumed, as primary or as replica.
     pub sync_resumed: AtomicU64,
@@ -294,7 +307,9 @@ pub struct Counters {
     pub sync_bytes: AtomicU64,
     /// How often a write had to wait for a replica.
     pub throttled_writes: AtomicU64,
+    /// The bytes received from the primary.
     pub input_bytes: AtomicU64,
+    /// The bytes of snapshots and of the log that were sent to replicas.
     pub output_bytes: AtomicU64,
     /// The number of links broken because the primary sent an unsupported command.
     pub unknown_commands: AtomicU64,
@@ -318,8 +333,11 @@ pub struct Replica {
     pub id: u64,
     /// The value of [`LinksShared::histories`] before its PSYNC was answered.
     history: u64,
+    /// The host that the replica has announced, or else the IP address of its connection.
     pub address: Mutex<String>,
+    /// The port on which the replica listens, or 0 if it has announced none.
     pub port: AtomicU16,
+    /// A [`ReplicaStage`] as a number.
     pub stage: AtomicU8,
     /// The highest offset that the replica has acknowledged.
     pub ack: AtomicU64,
@@ -335,12 +353,13 @@ pub struct Replica {
     pub takes_successors: bool,
     /// The replica is not known to accept the commands for the TTLs of hash fields.
     may_lack_field_ttls: bool,
-    /// Its last acknowledgement has reported such a replica below it.
+    /// The replica's last acknowledgement has reported such a replica among its sub-replicas.
     has_older_replica: AtomicBool,
     /// The replica's cluster node ID, if it announced one.
     pub member: Option<NodeId>,
     /// Set if the replica takes part in synchronous replication.
     pub ticket: Option<Ticket>,
+    /// Decides whether writes must wait for this replica.
     pub throttle: Mutex<Throttle>,
 }
 
@@ -350,13 +369,15 @@ impl Replica {
         format!("{}:{}", lock(&self.address), self.port.load(Relaxed))
     }
 
+    /// Returns how far the replica's sync has come.
     pub fn stage(&self) -> ReplicaStage {
         ReplicaStage::from_number(self.stage.load(Relaxed))
     }
 }
 
 impl LinksShared {
-    /// Fails, with a message for the log, if the state of synchronous replication cannot be loaded.
+    /// Creates the state at startup. Fails, with a message for the log, if the state of synchronous
+    /// replication cannot be loaded.
     pub fn open(
         history: Arc<History>,
         config: Arc<Fact<Config>>,
@@ -411,11 +432,13 @@ impl LinksShared {
         })
     }
 
+    /// Returns the state of synchronous replication.
     #[inline]
     pub fn synchronous(&self) -> &Synchronous {
         &self.synchronous
     }
 
+    /// Returns the counters for INFO.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -440,9 +463,9 @@ impl LinksShared {
         now_ms.saturating_sub(self.progress_ms.load(Relaxed)) >= STALL_MS
     }
 
-    /// Ends the stream of the current replicas. Call it after the replication ID has changed and
-    /// before the next append. They would store the new bytes under the old ID, and closing their
-    /// connections on other workers takes time.
+    /// Ends the stream of the current replicas at once. Closing their connections on other workers
+    /// takes time, and meanwhile they would store new bytes under the old replication ID. So call
+    /// this after the ID has changed and before the next append.
     fn note_new_history(&self) {
         self.histories.fetch_add(1, Release);
     }
@@ -452,10 +475,13 @@ impl LinksShared {
         self.histories.load(Acquire) == replica.history
     }
 
+    /// Locks the list of this node's replicas.
     pub fn replicas(&self) -> MutexGuard<'_, Vec<Arc<Replica>>> {
         lock(&self.replicas)
     }
 
+    /// Locks the state machine of the link to the primary. Inputs go through
+    /// [`link::update_follower`], which performs the resulting actions.
     pub fn follower(&self) -> MutexGuard<'_, Follower> {
         lock(&self.follower)
     }

@@ -76,7 +76,8 @@ fn trim_log(cx: &mut impl Context, is_exporting: bool) {
     });
 }
 
-/// Runs ten times per second on each worker. A slot export needs the log.
+/// Runs ten times per second on each worker. `is_exporting` keeps the backlog from being freed,
+/// because a slot export reads the log.
 pub fn run_periodic_work(cx: &mut impl Context, is_exporting: bool) {
     watch_replicas(cx);
     fail_uncommitted(cx, cx.now().mono_ms(), gate::Failure::TimedOut);

@@ -1,9 +1,9 @@
 //! Tells the workers whether a replica may lack the commands for the TTLs of hash fields.
 //!
-//! Such a replica discards a whole transaction that has one, and still acknowledges it. The
-//! handlers then propagate forms of which it loses only the TTL. Those are slower, so they are used
-//! only while such a replica is connected, also further down a chain, or could still continue from
-//! the backlog.
+//! Such a replica discards a whole transaction that has one, and still acknowledges it. So the
+//! handlers propagate other forms, from which it loses only the TTL. Those are slower, so they are
+//! used only while such a replica is connected, also further down a chain, or could still continue
+//! from the backlog.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -27,7 +27,7 @@ pub fn may_lack_field_ttls(cx: &impl Context, session: &ReplicaSession) -> bool 
     readable_versions(session.version, session.capabilities, configured).is_empty()
 }
 
-/// Updates this worker's setting.
+/// Recomputes whether this worker's handlers must propagate the forms for older replicas.
 pub fn update(cx: &mut impl Context) {
     let shared = &cx.replication().shared;
     let log = &shared.history.log;
@@ -45,7 +45,7 @@ fn needs_older_forms(replica: &Replica) -> bool {
 
 /// Tells all workers, and this node's own primary, of a replica that may lack field TTLs.
 pub fn note_arrived<C: Context>(cx: &mut C) {
-    // This worker's next command may precede the message.
+    // This worker may run a command before it gets the message below, so it is updated at once.
     update(cx);
     cx.post_all(|cx: &mut C| {
         update(cx);
@@ -53,7 +53,7 @@ pub fn note_arrived<C: Context>(cx: &mut C) {
     });
 }
 
-/// Handles an acknowledgement of `replica`, which says whether an older replica is below it.
+/// Handles an acknowledgement of `replica`, which says whether it has an older sub-replica.
 pub fn note_report(cx: &mut impl Context, replica: &Replica, has_older_replica: bool) {
     if replica.has_older_replica.load(Relaxed) != has_older_replica {
         replica.has_older_replica.store(has_older_replica, Relaxed);

@@ -1,4 +1,4 @@
-//! Brings a full sync's RDB to the connection of one replica, on that connection's worker.
+//! Queues a full sync's RDB on the connection of one replica. Runs on that connection's worker.
 
 use std::fs::File;
 use std::sync::Arc;

@@ -25,6 +25,7 @@ use crate::link::{
 };
 use crate::serve::{replica_send_completed, send_to_replica};
 
+/// Handles the event loop's calls for the link to the primary and for replicas.
 pub struct Peers;
 
 impl<C: Context> PeerHandler<C> for Peers {

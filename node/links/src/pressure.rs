@@ -9,6 +9,7 @@ use ringfort_server::{Handle, lock};
 
 use crate::Context;
 
+/// Returns the log's end, and the bytes of old values that writes have handed to a snapshot.
 pub(crate) fn produced(cx: &impl Context) -> Produced {
     let workers = cx.counters().iter();
     Produced {
@@ -33,7 +34,8 @@ fn pressure(cx: &impl Context) -> Pressure {
     pressures.max().unwrap_or(Pressure::None)
 }
 
-/// Called after a send to a replica.
+/// Wakes the workers that delay writes, if the readers of the log have caught up enough. Call it
+/// after a send to a replica.
 pub(crate) fn wake_writers(cx: &mut impl Context) {
     let is_delaying = cx.replication().shared.throttled_workers.load(Relaxed) > 0;
     if is_delaying && pressure(cx) != Pressure::Full {

@@ -28,7 +28,7 @@ impl RateMeter {
     }
 }
 
-/// Runs periodically on worker 0.
+/// Samples the rate of full syncs. Runs periodically on worker 0.
 pub fn measure_rate(cx: &impl Context) {
     let replication = &cx.replication().shared;
     let bytes = replication.counters.sync_bytes.load(Relaxed);

@@ -101,7 +101,8 @@ pub fn replconf<C: Context>(
 }
 
 /// Returns the dialect to name to a replica, followed by any other filter defaults than the
-/// standard ones. Earlier releases take an unknown name for Valkey's.
+/// standard ones. Earlier releases of Ringfort would mistake an unknown name for Valkey's dialect,
+/// so they get the plain name of Redis's.
 fn describe_stream(replica: &ReplicaSession) -> Option<String> {
     let dialect = replica.dialect?;
     let is_unknown = dialect.is_earlier_redis() && !replica.capabilities.redis_dialects;
@@ -112,6 +113,7 @@ fn describe_stream(replica: &ReplicaSession) -> Option<String> {
     })
 }
 
+/// Stores an `option` that a replica has sent before its PSYNC.
 fn announce(
     cx: &impl Context,
     replica: &mut ReplicaSession,
@@ -194,7 +196,8 @@ pub fn psync<C: Context>(
     let is_linked = shared.follower().is_up();
     let is_confirmed = cx.feeds_replicas();
     let is_stranger = session.member.is_some() && cx.is_alone_in_cluster_shard();
-    // The gate does not hold a replica's output.
+    // The gate does not hold a replica's output, so replies that still need a commit would be sent
+    // too early if the connection became a replica now.
     let has_pending_output = !connection.output().is_empty()
         && (connection.waiting_output_bytes() > OUTPUT_MAX
             || gate::has_undecided_replies(cx, connection));
@@ -251,7 +254,9 @@ fn synchronize<C: Context>(
         }
         _ => None,
     };
-    // Replicas behind one address may share a name. One that continues has had its whole snapshot.
+    // A replica that asks again will not resume its suspended transfer. But replicas behind one
+    // address may have the same name, so the transfer could be another's. A replica that gets a
+    // partial resync has received its whole snapshot, so it cancels only a transfer that has ended.
     let is_own = |transfer: &&Arc<Transfer>| {
         transfer.replica.name() == name && (reader.is_none() || transfer.has_ended())
     };
@@ -303,7 +308,8 @@ fn newer_versions_of(cx: &impl Context, session: &ReplicaSession, host: &str) ->
         return versions;
     }
     let compat = cx.config().persistence.rdb_compat;
-    // A member must get all committed data.
+    // An older RDB version may lack committed data, so `rdb-compat` does not limit the snapshot for
+    // a member of a synchronous shard.
     let is_limited = compat != RdbCompat::Auto && session.ticket.is_none();
     let configured = is_limited.then(|| compat.newer_versions());
     readable_versions(session.version, session.capabilities, configured)
@@ -316,6 +322,7 @@ pub fn host_of(connection: &Connection<impl Context>) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
+/// Creates the state that all workers share of the replica on `connection`.
 fn describe_replica<C: Context>(cx: &C, connection: &mut Connection<C>) -> Option<Arc<Replica>> {
     let id = connection.id();
     let host = host_of(connection).to_owned();
@@ -360,8 +367,8 @@ fn attach<C: Context>(
     let Some(session) = connection.kind_mut().replica_mut() else { return };
     replica.stage.store(session.stage() as u8, Relaxed);
     let mut replicas = cx.replication().shared.replicas();
-    // A replica with two connections is listed once. So is one that resumes before this node has
-    // noticed the loss of its old connection.
+    // A replica that is listed twice would be counted twice. So skip its snapshot connection, and a
+    // replica that resumes before this node has noticed the loss of its old connection.
     if !session.channel.is_snapshot() && replicas.iter().all(|other| other.id != replica.id) {
         replicas.push(Arc::clone(&replica));
     }
@@ -445,6 +452,7 @@ fn continue_from<C: Context>(
     wake_ack_waiters(cx);
 }
 
+/// Queues a replica for the next full sync.
 fn wait_for_snapshot(cx: &mut impl Context, waiting: WaitingReplica) {
     let shared = &cx.replication().shared;
     lock(&shared.waiting).push(waiting);
@@ -459,6 +467,7 @@ fn wait_for_snapshot(cx: &mut impl Context, waiting: WaitingReplica) {
     cx.post(0, start_sync_if_due);
 }
 
+/// Continues an interleaved sync on `connection`, from the `point` that its replica has named.
 fn resume_transfer<C: Context>(
     cx: &mut C,
     connection: &mut Connection<C>,

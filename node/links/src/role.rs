@@ -98,6 +98,7 @@ async fn stop_following(cx: &Handle<impl Context>) {
     cx.borrow().replication().shared.in_step_ms.store(0, Relaxed);
 }
 
+/// Sets the `replicaof` directive on all workers.
 pub(super) async fn remember_primary<C: Context>(cx: &Handle<C>, primary: Option<(String, u16)>) {
     let primary = primary.map(|(host, port)| (ringfort_config::Text::from(host.as_bytes()), port));
     C::reconfigure(cx, |config| config.replication.replicaof.0 = primary).await;
@@ -115,6 +116,8 @@ pub async fn become_primary_if_consistent(cx: &Handle<impl Context>) -> bool {
     nominate(cx, false).await.is_some()
 }
 
+/// Returns whether this call has promoted the node, or `None` if it stays a replica because its
+/// data is inconsistent.
 async fn nominate(cx: &Handle<impl Context>, accepts_inconsistent: bool) -> Option<bool> {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let _role_lock = shared.role_changes.lock().await;
@@ -134,9 +137,9 @@ async fn nominate(cx: &Handle<impl Context>, accepts_inconsistent: bool) -> Opti
     Some(promotes)
 }
 
-/// Promotes this replica, whose link must have closed. With all stripes locked, the log's end is then
-/// the offset where the histories diverge. The node's own replicas are disconnected, so that they
-/// learn the new replid. Data that the log never described is first stored by an AOF rewrite.
+/// Promotes this replica, whose link must have closed. With all stripes locked, the log's end is
+/// then the offset where the histories diverge. The node's own replicas are disconnected, so that
+/// they learn the new replid. Data that the log never described is first stored by an AOF rewrite.
 pub(super) async fn promote<C: Context>(cx: &Handle<C>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     shared.in_step_ms.store(0, Relaxed);
@@ -150,7 +153,8 @@ pub(super) async fn promote<C: Context>(cx: &Handle<C>) {
     append_only::wait_for_base(cx).await;
     let locked = lock_all(cx).await;
     let replid = ringfort_process::random::replid();
-    // Both precede the published role: from then on this node appends its own PINGs and messages.
+    // Once the new role is published, this node appends its own PINGs and messages, which its
+    // replicas would store under the old ID. So the ID changes and their stream ends first.
     let previous = shared.history.update(|history| {
         let previous = history.promote(replid);
         shared.note_new_history();
@@ -184,6 +188,7 @@ pub(super) async fn promote<C: Context>(cx: &Handle<C>) {
 /// How a node starts to follow a primary.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Follow {
+    /// The node only connects and syncs, as after REPLICAOF.
     Plain,
     /// This node was the primary, and asks the other to take over (FAILOVER).
     WithTakeover,
@@ -217,12 +222,14 @@ pub(super) async fn follow_locked<C: Context>(
     how: Follow,
 ) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
-    // A candidate reports this address as soon as it is a replica.
+    // A candidate reports its primary's address as soon as it shows as a replica. Set the address
+    // first, or clients would see an outdated one.
     if shared.history.restrictions.has(Cause::Unelected) {
         close_link(cx).await;
         shared.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
     }
-    // A member's waiting reads must be redirected as soon as it is a replica.
+    // A member's waiting reads are redirected as soon as it is a replica, so the configuration must
+    // name the new primary by then.
     if shared.synchronous.is_member() {
         remember_primary(cx, Some((host.clone(), port))).await;
     }

@@ -21,6 +21,7 @@ use crate::publish::trim_backlog;
 use crate::synchronous::commit;
 use crate::{Context, ReplicaSession, channels, older_replicas, pressure, transfers};
 
+/// Returns the address by which other workers refer to this worker's connection `index`.
 pub(super) fn address_of(cx: &impl Context, index: ConnectionId) -> ReplicaAddress {
     let server = cx.server();
     ReplicaAddress { worker: server.id(), index, generation: server.generation(index) }
@@ -32,6 +33,7 @@ pub(super) fn add_reader(cx: &mut impl Context, index: ConnectionId) {
     publish_readers(cx);
 }
 
+/// Tells the other workers whether they must wake this one after an append to the log.
 fn publish_readers(cx: &impl Context) {
     let word = &cx.replication().shared.readers[cx.id() / 64];
     let bit = 1 << (cx.id() % 64);
@@ -86,6 +88,8 @@ pub fn send_to_replica<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
             session.update(|feed| feed.poll_send(iteration_ms, now_ms))
         }
     };
+    // The replica would store bytes of a new history under the old replication ID. Check this after
+    // reading the log, so that no such bytes can be among `pieces`.
     if !cx.replication().shared.has_history_of(&replica) {
         return connection.close_after_reply();
     }
@@ -225,7 +229,8 @@ pub fn watch_replicas(cx: &mut impl Context) {
     }
 }
 
-/// Writes may also be throttled during an interleaved sync.
+/// Records whether any replica may delay writes. An interleaved sync may do so even if
+/// `is_throttling` is false.
 fn update_may_throttle(cx: &impl Context, is_throttling: bool) {
     let replication = &cx.replication().shared;
     let transfers = lock(&replication.transfers);

@@ -22,8 +22,11 @@ use crate::{Context, Replica};
 /// The replication state of a connection from a replica.
 #[derive(Default)]
 pub struct ReplicaSession {
+    /// The port on which the replica listens, or 0 if it has announced none.
     pub port: u16,
+    /// The host from `REPLCONF ip-address`, if any.
     pub announced_ip: Option<String>,
+    /// The capabilities from `REPLCONF capa`.
     pub capabilities: ReplicaCapabilities,
     /// The version that the replica announced, or zeros.
     pub version: [u8; 3],
@@ -31,6 +34,7 @@ pub struct ReplicaSession {
     pub(super) dialect: Option<Dialect>,
     /// The filter defaults that it has named with the dialect.
     pub(super) filter_defaults: Option<FilterDefaults>,
+    /// The replica's cluster node ID, if it announced one.
     pub member: Option<NodeId>,
     /// Set if the replica takes part in synchronous replication.
     pub ticket: Option<Ticket>,
@@ -54,6 +58,7 @@ pub struct ReplicaSession {
 }
 
 impl ReplicaSession {
+    /// Returns how far the replica's sync has come.
     pub fn stage(&self) -> ReplicaStage {
         self.feed.stage()
     }
@@ -66,7 +71,7 @@ impl ReplicaSession {
         self.feed
     }
 
-    /// Passes an input to the feed, and shows a new stage to the other workers.
+    /// Passes an input to the feed, and publishes a new stage to the other workers.
     pub(super) fn update<T>(&mut self, input: impl FnOnce(&mut Feed) -> T) -> T {
         let before = self.stage();
         let result = input(&mut self.feed);
@@ -97,6 +102,7 @@ pub(super) fn connection_at<C: Context>(
     cx.server_mut().connection_of(address.index, address.generation)
 }
 
+/// Like [`connection_at`], but returns the connection's replication state.
 pub(super) fn session_at(
     cx: &mut impl Context,
     address: ReplicaAddress,

@@ -18,8 +18,9 @@ use crate::{Context, Replica, next_ack};
 const ANSWER_MS: u64 = 1_000;
 
 /// For SHUTDOWN FAILOVER, picks a replica that has the whole replication stream and tells it to
-/// take over. Gives up if none catches up in time or any is too old a version. Writes must stay
-/// paused from before this call until the process exits, unless replication is synchronous.
+/// take over. Gives up if none catches up in time or any runs a version without that command.
+/// Writes must stay paused from before this call until the process exits, unless replication is
+/// synchronous.
 pub async fn name_successor(cx: &Handle<impl Context>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     if shared.history.is_replica() {

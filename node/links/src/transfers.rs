@@ -28,12 +28,17 @@ use crate::buffer_limits::snapshot_bytes_for;
 use crate::session::{close_at, connection_at};
 use crate::{Context, Replica, pressure};
 
+/// The error for a token that names no transfer that can be resumed.
 pub const NO_TRANSFER: Error = Error::new("ERR No such full sync to resume");
 
+/// An interleaved sync to one replica.
 pub struct Transfer {
+    /// The name by which the replica resumes this transfer.
     pub token: Token,
+    /// The replica that receives this transfer.
     pub replica: Arc<Replica>,
-    /// The first connection, by which the snapshot knows this transfer.
+    /// The address of the first connection. The snapshot identifies this transfer by it, even after
+    /// the replica has resumed on another connection.
     sink: ReplicaAddress,
     /// The worker that assembles the snapshot.
     streamer: usize,
@@ -117,8 +122,8 @@ impl Transfer {
         Ok(())
     }
 
-    /// Ends the transfer, because the replica has loaded it. Returns `None` if that cannot be true
-    /// yet.
+    /// Ends the transfer, because the replica has acknowledged it. Returns `None` if the replica
+    /// cannot have loaded the snapshot yet.
     pub fn finish(&self, cx: &impl Context, address: ReplicaAddress) -> Option<Sender> {
         let sender = lock(&self.state).handle_ack(address)?;
         self.unregister(cx);
@@ -141,7 +146,8 @@ impl Transfer {
         if !state.handle_disconnect(address, cx.now().mono_ms()) {
             return;
         }
-        // Unlist it before unlocking, or this could undo a resume on another worker.
+        // After the unlock, another worker may resume the transfer and list the replica again.
+        // Remove the replica first, so that this does not undo that.
         cx.replication().shared.replicas().retain(|replica| replica.id != self.replica.id);
         let is_live = state.is_live();
         drop(state);
@@ -165,7 +171,8 @@ impl Transfer {
         let (_, reader) = sender.finish();
         garbage::discard(reader);
         snapshot::forget_sink(cx, self.replica.id);
-        // Defer these: the caller may be serving the connection.
+        // The caller may be serving the connection, which cannot be closed meanwhile. So a task
+        // does the rest.
         let handle = cx.task_handle();
         let sink = self.sink;
         let streamer = self.streamer;
@@ -203,27 +210,33 @@ impl Transfer {
         lock(&self.state).has_ended()
     }
 
+    /// Returns since when the replica has owed a confirmation of snapshot data, if it does.
     pub fn stalled_since_ms(&self) -> Option<u64> {
         lock(&self.state).stalled_since_ms()
     }
 
+    /// Returns whether a timeout of the connection only suspends the transfer.
     pub fn survives_timeout(&self) -> bool {
         lock(&self.state).survives_timeout()
     }
 
+    /// Returns the progress of the snapshot, for INFO.
     pub fn progress(&self) -> Progress {
         lock(&self.state).progress()
     }
 
+    /// Returns whether the transfer has no connection, and waits for the replica to resume it.
     pub fn is_suspended(&self) -> bool {
         lock(&self.state).connection().is_none()
     }
 }
 
+/// Returns the running and the suspended transfers.
 pub fn all(cx: &impl Context) -> Vec<Arc<Transfer>> {
     lock(&cx.replication().shared.transfers).clone()
 }
 
+/// Returns the transfers that have no connection.
 pub fn suspended(cx: &impl Context) -> Vec<Arc<Transfer>> {
     all(cx).into_iter().filter(|transfer| transfer.is_suspended()).collect()
 }
@@ -233,6 +246,7 @@ pub fn of_sink(cx: &impl Context, sink: ReplicaAddress) -> Option<Arc<Transfer>>
     lock(&cx.replication().shared.transfers).iter().find(|transfer| transfer.sink == sink).cloned()
 }
 
+/// Returns the transfer with `token`, or [`NO_TRANSFER`].
 pub fn named(cx: &impl Context, token: Token) -> Result<Arc<Transfer>, Error> {
     all(cx).into_iter().find(|transfer| transfer.token == token).ok_or(NO_TRANSFER)
 }
@@ -278,6 +292,7 @@ pub fn expire_transfers(cx: &mut impl Context) {
     }
 }
 
+/// Logs `reason` and cancels `transfer`.
 pub fn cancel_because(cx: &mut impl Context, transfer: &Transfer, reason: impl std::fmt::Display) {
     let name = transfer.replica.name();
     ringfort_server::warning!("Cancelling the full sync of replica {name}: {reason}");

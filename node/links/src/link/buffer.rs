@@ -29,11 +29,13 @@ const WRITE_QUEUE_BYTES_MAX: usize = 8 << 20;
 /// The limits on the memory of a [`StreamBuffer`].
 #[derive(Clone, Copy, Default)]
 pub struct BufferLimits {
+    /// The limit beyond which the oldest bytes move to the file.
     pub memory_bytes: usize,
     /// The limit if the file cannot be written.
     pub memory_bytes_without_file: usize,
 }
 
+/// A queue of log bytes, in memory and in a temporary file. Clones refer to the same queue.
 #[derive(Clone)]
 pub struct StreamBuffer(Rc<RefCell<Queue>>);
 
@@ -102,6 +104,7 @@ impl Queue {
 }
 
 impl StreamBuffer {
+    /// Creates an empty buffer. The file is created when it is first needed.
     pub fn new(limits: BufferLimits) -> StreamBuffer {
         let mut queue = Queue::default();
         queue.limits = limits;
@@ -169,10 +172,12 @@ impl StreamBuffer {
         Ok(chunk.into())
     }
 
+    /// Returns the number of buffered bytes, in memory and in the file.
     pub fn len(&self) -> u64 {
         self.0.borrow().len()
     }
 
+    /// Returns whether no bytes are buffered.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

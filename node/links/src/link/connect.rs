@@ -161,7 +161,7 @@ fn main_config(
     let config = &cx.config();
     let offers = ReplicaCapabilities {
         interleaved: config.replication.repl_interleaved_sync && request.accepts_omissions,
-        // A ticket covers one connection.
+        // A ticket is valid for one connection, so a synchronous replica offers no sync over two.
         rdb_channel_repl: config.replication.repl_rdb_channel && ticket.is_none(),
         dual_channel: config.valkey.dual_channel_replication && ticket.is_none(),
         rdb_14: true,
@@ -172,7 +172,7 @@ fn main_config(
     };
     ReplicaHandshakeConfig {
         offers,
-        // With a ticket, the other node has taken over already.
+        // The other node issues a ticket only as a primary, so it need not be asked to take over.
         failover: request.asks_takeover && ticket.is_none(),
         ticket,
         ..handshake_config(cx, ask)
@@ -249,7 +249,8 @@ pub(super) fn advance_handshake<C: Context>(
     note_primary(cx, pending.handshake.primary());
     let bulk = || Framing::Bulk(BulkReader::new());
     link.phase = match outcome {
-        // A small snapshot may have been installed already.
+        // The main connection gets the log while the second one gets the snapshot. A small snapshot
+        // may have been installed already, which the next arm handles.
         HandshakeOutcome::Continue { replid } if incoming(cx).is_some() => {
             let snapshot_replid = incoming(cx)?.replid();
             if replid.is_some_and(|replid| replid != snapshot_replid) {
@@ -347,7 +348,7 @@ fn note_failure(cx: &mut impl Context, error: &HandshakeError) {
     update_follower(cx, |follower, _| follower.handle_handshake_error(error.to_string()));
 }
 
-/// Has the main connection of a dual-channel sync ask for the log from the snapshot point.
+/// Makes the main connection of a dual-channel sync ask for the log from the snapshot point.
 fn join_main(cx: &mut impl Context, replid: Replid, offset: u64, client_id: u64) -> Option<()> {
     let index = cx.replication().link_index?;
     let link = main_link(cx)?;
@@ -368,11 +369,13 @@ fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
     let has_new_defaults = primary.filter_defaults.is_some_and(|defaults| {
         shared.history.update(|history| history.continue_with_filter_defaults(defaults))
     });
-    // A primary that has restarted, perhaps as another release, has a new ID.
+    // The primary may have restarted as another release since its snapshot. It then has a new ID,
+    // so the snapshot's release is trusted only if the ID is the same.
     let current = shared.history.identity().replid();
     let writer = cx.replication().snapshot_writer.filter(|(replid, _)| *replid == current);
     set_primary_doubts(cx, primary.doubts_given(writer.map(|(_, release)| release)));
-    // The doubts about the writer of the AOF's base must not refuse what this link accepts.
+    // Doubts about the writer of the AOF's base would make the next load refuse writes that this
+    // link accepts. So they are cleared, and the AOF records the dialect again.
     if !replace_file_doubts(cx, Doubts::empty()).is_empty() {
         shared.history.log.annotate_aof(shared.history.dialect().annotation());
     }

@@ -45,6 +45,7 @@ const FILE_QUEUE_BYTES_MAX: usize = 8 << 20;
 /// The memory for the buffered log with `replica-full-sync-buffer-limit 0`.
 const DEFAULT_BUFFER_BYTES: usize = 32 << 20;
 
+/// A full sync that this replica is receiving or installing.
 pub struct IncomingSync {
     /// The number of its load.
     load: u64,
@@ -62,6 +63,7 @@ pub struct IncomingSync {
     awaits_loader: bool,
 }
 
+/// The decoder of the bytes that carry the RDB.
 pub(super) enum Framing {
     Bulk(BulkReader),
     Interleaved(Receiver),
@@ -87,8 +89,11 @@ pub(super) struct ReceivedFile {
 pub struct SyncReport {
     /// The RDB's length, or 0 if it is unknown.
     pub total_bytes: u64,
+    /// The bytes of the RDB that have arrived.
     pub read_bytes: u64,
+    /// The part of the RDB that has arrived.
     pub progress: Progress,
+    /// The bytes of the log that wait for the RDB to be loaded.
     pub buffered_bytes: u64,
 }
 
@@ -217,7 +222,8 @@ impl IncomingSync {
         cx.spawn(task);
     }
 
-    /// Has the connections receive again when the other workers have caught up with the loader.
+    /// Resumes receiving on the sync's connections once the other workers have caught up with the
+    /// loader.
     fn resume_when_loaded<C: Context>(&mut self, cx: &mut C) {
         let in_flight = self.loader().and_then(|loader| loader.in_flight_if_full());
         let Some(in_flight) = in_flight else { return };
@@ -259,6 +265,7 @@ impl IncomingSync {
         self.replid
     }
 
+    /// Returns whether the whole RDB has arrived.
     pub(super) fn is_installing(&self) -> bool {
         self.receive.is_none()
     }
@@ -281,10 +288,12 @@ impl IncomingSync {
     }
 }
 
+/// Returns the full sync from the primary, if there is one and this is worker 0.
 pub(super) fn incoming(cx: &mut impl Context) -> Option<&mut IncomingSync> {
     cx.replication_mut().incoming.as_deref_mut()
 }
 
+/// Copies the state of the sync to where INFO can read it on any worker.
 pub(super) fn publish_report(cx: &impl Context) {
     let report = cx.replication().incoming.as_ref().map(|sync| sync.report());
     cx.replication().shared.is_syncing.store(report.is_some(), Relaxed);
@@ -316,7 +325,8 @@ pub(super) fn begin_sync(
     };
     let load = load_guard.number();
     let is_diskless = loading_mode.is_some();
-    // With `key-load-delay`, tests expect a load after the transfer.
+    // Tests set `key-load-delay` to observe a load after the transfer, so an empty node then does
+    // not parse the RDB as it arrives to disk.
     let is_parsed = is_diskless || is_empty && cx.config().persistence.key_load_delay == 0;
     if is_parsed {
         shared.persistence.begin_loading(loading_mode, 0, cx.now().wall_ms / 1000);
@@ -364,7 +374,8 @@ fn new_buffer(cx: &impl Context) -> StreamBuffer {
         0 => DEFAULT_BUFFER_BYTES,
         bytes => bytes as usize,
     };
-    // Without a disk, hold as much as a primary with this node's settings would have held.
+    // If the file cannot be written, buffer as much in memory as a primary with this node's output
+    // limit would have buffered for the replica.
     let memory_bytes_without_file = match cx.server().settings().output_replica.hard_bytes {
         0 => usize::MAX,
         bytes => bytes.max(memory_bytes),
@@ -452,6 +463,7 @@ pub(super) fn refuse_sync(cx: &mut impl Context, replid: Replid, fault: &Persist
     }
 }
 
+/// Logs `reason`, and drops the sync with the data that it has loaded so far.
 pub(super) fn discard_sync(cx: &mut impl Context, reason: &str) {
     let Some(load) = incoming(cx).map(|sync| sync.load) else { return };
     ringfort_server::warning!("Cannot load the primary's snapshot: {reason}");
@@ -460,6 +472,7 @@ pub(super) fn discard_sync(cx: &mut impl Context, reason: &str) {
     end_incoming(cx);
 }
 
+/// Removes the sync, and closes its second connection.
 pub(super) fn end_incoming(cx: &mut impl Context) {
     cx.replication_mut().incoming = None;
     publish_report(cx);

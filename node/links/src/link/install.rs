@@ -41,7 +41,8 @@ use crate::serve::close_replicas;
 /// instead. A small dataset loads within this time.
 const FILE_PAUSE_MS: u64 = 50;
 
-/// The same while the data is partial on a replica that has served its old data until then.
+/// How long clients are paused while the data is partial, on a replica that has served its old data
+/// until then.
 const PARTIAL_PAUSE_MS: u64 = 5000;
 
 /// The bytes of buffered log that are applied at a time.
@@ -145,7 +146,8 @@ async fn install(
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let old_end = shared.history.log.end();
     shared.synchronous.machine().handle_replacing(old_end);
-    // A snapshot taken from here until the data is consistent would not match its offset.
+    // A snapshot taken from here until the data is consistent would not match its offset. So end a
+    // running one, and let none start.
     snapshot::interrupt(cx).await;
     let mut result = match source {
         Source::Staged(position) => swap_in(cx, load_guard, &position, point).await,
@@ -259,7 +261,8 @@ async fn take_over(
             shared.persistence.set_loading_mode(Some(Cause::Loading));
         }
         shared.persistence.aof().close();
-        // Only the handshake tells an earlier Redis from Ringfort, whose RDB names such a release.
+        // Ringfort's RDB names an earlier Redis release as its writer, so the RDB alone could
+        // select the wrong dialect. Only the handshake distinguishes the two.
         let primary = cx.replication().primary;
         let announced = match primary.dialect {
             Some(dialect) if dialect.is_earlier_redis() => Some(dialect),
@@ -341,7 +344,7 @@ impl CatchUp {
         if self.taken.is_empty() {
             self.taken = self.buffer.pop(cx).await?;
             resume_receiving(&mut *cx.borrow_mut());
-            // The link may have been held meanwhile.
+            // A hold may have paused the stream during the read, so let the caller check again.
             return Ok(());
         }
         let count = self.taken.len().min(REPLAYED_BYTES) as u64;

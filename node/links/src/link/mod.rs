@@ -16,14 +16,14 @@
 //! stream begins. A synchronous replica also sends one whenever it has applied something, or with
 //! `appendfsync always` whenever it has synced something.
 //!
-//! A replica that has input but applies none is **stalled**, and so is one that falls behind because
-//! it nearly always waits for locks. It then sends no periodic acknowledgement, so that its primary
-//! does not count it as good.
+//! A replica that has input but applies none is **stalled**, and so is one that falls behind
+//! because it nearly always waits for locks. It then sends no periodic acknowledgement, so that its
+//! primary does not count it as good.
 //!
-//! **Closing.** The primary may have acknowledged every write that it has sent, and may be gone. So a
-//! link that ends, for whatever reason, first shuts its socket down, reads what has arrived there,
-//! and applies every complete command. Only a partial command or transaction is dropped, or the rest
-//! of a stream that cannot be applied.
+//! **Closing.** The primary may have acknowledged every write that it has sent, and may be gone. So
+//! a link that ends, for whatever reason, first shuts its socket down, reads what has arrived
+//! there, and applies every complete command. Only a partial command or transaction is dropped, or
+//! the rest of a stream that cannot be applied.
 
 mod buffer;
 mod connect;
@@ -68,7 +68,7 @@ pub struct PrimaryLink {
     /// Whether a command of the primary's stream has been skipped because it changes no data. Only
     /// the first such command is written to the server log.
     has_skipped: bool,
-    /// No further command may start, because one has failed or the full sync has.
+    /// No further command may start, because a command or the full sync has failed.
     is_broken: bool,
     /// The socket is shut down. The connection is removed once it [is finished](is_finished).
     closing: bool,
@@ -85,6 +85,7 @@ pub struct PrimaryLink {
     early_log: Vec<u8>,
     /// Bytes waiting to be sent to the primary.
     output: Vec<u8>,
+    /// The state of applying the stream on several workers.
     pub parallel: parallel::ParallelApply,
 }
 
@@ -109,10 +110,12 @@ impl PrimaryLink {
         }
     }
 
+    /// Returns whether the handshake and any full sync are over, so that the input is commands.
     pub fn is_streaming(&self) -> bool {
         matches!(self.phase, LinkPhase::Stream)
     }
 
+    /// Returns whether the link's own state keeps it from starting commands.
     pub fn is_held(&self) -> bool {
         self.is_broken || !self.is_streaming()
     }
@@ -164,6 +167,7 @@ fn is_finished(connection: &Connection<impl Context>) -> bool {
     }
 }
 
+/// Records that `bytes` have arrived from the primary, for the link's timeout and for INFO.
 pub fn note_link_input<C: Context>(cx: &mut C, connection: &mut Connection<C>, bytes: usize) {
     let now_ms = cx.now().mono_ms();
     let replication = &cx.replication().shared;
@@ -238,6 +242,7 @@ fn stream_database(cx: &impl Context) -> Result<usize, String> {
     Ok(database)
 }
 
+/// Switches the link to the command stream, after a full sync or a partial resynchronization.
 fn become_streaming<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     let now_ms = cx.now().mono_ms();
     let Some(link) = connection.kind_mut().link_mut() else { return };
@@ -321,7 +326,8 @@ pub fn settle_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) -> bo
 
 /// Appends applied commands of the primary's stream to the log. They end in `database`.
 fn log_applied(cx: &mut impl Context, bytes: &[u8], database: usize) {
-    // The log has pages of its own, and cannot reuse those of the command's input.
+    // The log allocates its own pages, and cannot reuse the memory that a long command's input has
+    // freed. Return that memory to the system first, so that both are not resident.
     if bytes.len() >= LONG_BYTES_MIN {
         ringfort_heap::purge_now(bytes.len());
     }
@@ -370,6 +376,7 @@ fn forget_history_if_partial(cx: &mut impl Context, error: &FatalError) {
     }
 }
 
+/// Records that the data matches no offset of any history, so that only a full sync can follow.
 fn lose_data(shared: &LinksShared) {
     shared.history.update(|history| history.lose_data(ringfort_process::random::replid()));
     shared.synchronous.machine().handle_data_lost();
@@ -391,7 +398,9 @@ pub fn note_skipped(connection: &mut Connection<impl Context>, name: &str) {
 /// Returns whether no further command of the primary's stream may start now.
 #[inline]
 pub fn is_stream_held(cx: &impl Context) -> bool {
-    // A promotion or a shutdown must not wait for a failing disk, and adds little to its backlog.
+    // A promotion or a shutdown waits for the link's last commands, and a failing disk would block
+    // it. Those commands add little to the AOF's backlog, so they run once the node has stopped
+    // following.
     cx.holds().forbid(Actions::STREAM_INTAKE)
         && (cx.holds().forbid(Actions::STREAM) || cx.replication().shared.follower().is_following())
 }
@@ -403,7 +412,8 @@ pub fn resume_link(cx: &mut impl Context) {
     }
 }
 
-/// Keeps the record of synchronous replication that a REPLCONF GETACK may carry, until it is logged.
+/// Keeps the record of synchronous replication that a REPLCONF GETACK may carry, until it is
+/// logged.
 pub fn take_record(cx: &mut impl Context, args: &Args) {
     if let Some(text) = args.get(2)
         && args.is(1, "getack")
@@ -542,7 +552,7 @@ pub fn stop(cx: &mut impl Context) {
     end_link(cx);
 }
 
-/// Has an interleaved link tell the primary that its sync is cancelled, before it closes.
+/// Queues a message that cancels an interleaved sync. The link sends it before it closes.
 fn send_cancel(cx: &mut impl Context) {
     if let Some(link) = main_link(cx).filter(|link| matches!(link.phase, LinkPhase::Interleaved)) {
         link.send(&CANCEL);

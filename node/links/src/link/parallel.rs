@@ -1,8 +1,8 @@
 //! Spreads the primary's stream over the other workers while the link's own worker cannot keep up.
 //!
-//! That worker then mostly parses and [plans]. A plan runs as the link's task, like one long command:
-//! it enters the log, and is acknowledged, only as a whole. Meanwhile the next plan is built from
-//! the input that arrives.
+//! That worker then mostly parses and [plans]. A plan runs as the link's task, like one long
+//! command: it enters the log, and is acknowledged, only as a whole. Meanwhile the next plan is
+//! built from the input that arrives.
 
 use ringfort_apply::plans::{self, PLAN_BYTES_MIN, is_order_free};
 use ringfort_engine::locks::lock;
@@ -12,7 +12,8 @@ use ringfort_server::{Client, Connection, Wait, input, start_task};
 use crate::Context;
 use crate::link::{note_begun, note_ran, settle_link};
 
-/// A link lags if running its commands takes more than half of such a period.
+/// The period over which a link's load is measured. The link lags if running its commands takes
+/// more than half of it.
 const PERIOD_US: u64 = 4000;
 
 /// A link's state of parallel apply.
@@ -38,6 +39,7 @@ impl ParallelApply {
         self.is_lagging = self.busy_us > PERIOD_US / 2;
     }
 
+    /// Returns whether a plan has started, but has not reached the other workers yet.
     pub fn is_dispatching(&self) -> bool {
         self.is_dispatching
     }
@@ -54,7 +56,8 @@ fn wants_plan<C: Context>(cx: &C, connection: &Connection<C>) -> bool {
     link.parallel.is_lagging && cx.workers() > 1
 }
 
-/// The write of an indexed key may have to wait for its index, which a plan cannot.
+/// Returns a planner that excludes indexed keys. Their writes may have to wait for an index, and a
+/// plan cannot wait.
 fn new_planner(cx: &impl Context, database: usize) -> Planner {
     let indexed_keys = cx.keyspace().databases[0].observed_keys();
     plans::new_planner(cx, database).excluding(indexed_keys)

@@ -9,6 +9,7 @@ use ringfort_server::Client;
 use crate::Context;
 use crate::synchronous::driver::step;
 
+/// Runs a subcommand of QUORUM, and returns the encoded reply. `which` must be one of them.
 pub async fn run(
     client: &Client<impl Context>,
     which: NodeCommand,

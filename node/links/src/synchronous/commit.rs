@@ -18,9 +18,10 @@ use crate::ack::{next_ack, request_acks};
 use crate::publish::log_grew;
 use crate::synchronous::driver::request_tick;
 
+/// The machine's commit offset and lease, published so that workers read them without its lock.
 #[derive(Default)]
 pub struct Commit {
-    /// It stays at its last value when the node steps down.
+    /// The commit offset. It keeps its last value when the node steps down.
     offset: AtomicU64,
     /// For each worker that is about to sleep, the lowest offset that it waits for.
     awaited: Vec<AtomicU64>,
@@ -39,6 +40,7 @@ impl Commit {
         Commit { awaited, ..Commit::default() }
     }
 
+    /// Returns the offset up to which the log is committed.
     #[inline]
     pub fn offset(&self) -> u64 {
         self.offset.load(SeqCst)
@@ -52,8 +54,8 @@ impl Commit {
         self.period.load(SeqCst)
     }
 
-    /// Returns whether no other primary has been elected so far. It reads the clock, because the
-    /// process may have been frozen since this iteration began.
+    /// Returns whether the read lease is valid, so that no other primary can have been elected. It
+    /// reads the clock, because the process may have been frozen since this iteration began.
     #[inline]
     pub(super) fn has_lease(&self) -> bool {
         monotonic_us() / 1000 < self.lease_until_ms.load(SeqCst)
@@ -76,7 +78,7 @@ impl Commit {
         *lock(&self.pending) = PendingWrites::default();
     }
 
-    /// Has `worker` woken when `offset` is committed. Returns whether it already is.
+    /// Registers `worker` to be woken when `offset` is committed. Returns whether it already is.
     pub fn await_offset(&self, worker: usize, offset: u64) -> bool {
         self.awaited[worker].store(offset, SeqCst);
         self.offset() >= offset
@@ -146,7 +148,8 @@ pub fn synced(cx: &mut impl Context) {
     }
 }
 
-/// Passes an input that may advance the commit offset. It returns whether a tick is due.
+/// Passes an input that may advance the commit offset. `input` returns whether a tick is due, and
+/// the result for the caller.
 fn advance<T>(cx: &mut impl Context, input: impl FnOnce(&mut Machine) -> (bool, T)) -> T {
     let mut machine = cx.replication().shared.synchronous.machine();
     let (is_tick_due, result) = input(&mut machine);
@@ -158,6 +161,7 @@ fn advance<T>(cx: &mut impl Context, input: impl FnOnce(&mut Machine) -> (bool, 
     result
 }
 
+/// Handles the closing of a member's connection with client ID `link`.
 pub fn link_closed(cx: &mut impl Context, ticket: &Ticket, link: u64) {
     cx.replication().shared.synchronous.machine().handle_link_closed(ticket, link);
     request_tick(cx);
@@ -195,13 +199,14 @@ pub fn retained_offset(cx: &impl Context) -> Option<u64> {
     commit.is_leading().then(|| commit.offset().max(end.saturating_sub(INDEXED_BYTES_MAX)))
 }
 
-/// Identifies a time during which this node has led one term, or has not led at all.
+/// Returns a number that changes whenever this node starts or stops leading a term.
 pub fn period(cx: &impl Context) -> u64 {
     commit(cx).period()
 }
 
 /// Waits until the log so far is committed, which also shows that this node is still the primary.
-/// Fails if that takes too long, or if the [`period`] `since` has ended. An asynchronous node does not wait.
+/// Fails if that takes too long, or if the [`period`] `since` has ended. An asynchronous node does
+/// not wait.
 pub async fn confirm(cx: &Handle<impl Context>, since: u64) -> Result<(), Error> {
     const UNCONFIRMED: Error = Error::new("UNCOMMITTED The synchronous replicas did not confirm");
     let (end, deadline_ms) = {
@@ -220,7 +225,8 @@ pub async fn confirm(cx: &Handle<impl Context>, since: u64) -> Result<(), Error>
     };
     loop {
         let ack = next_ack(cx, Some(deadline_ms));
-        // The offset is read first, so that it cannot belong to a later term.
+        // The commit offset of a later term proves nothing about this log. So read the offset
+        // first, and then check that the period is the same.
         let is_committed = commit(&*cx.borrow()).offset() >= end;
         let is_same_period = period(&*cx.borrow()) == since;
         match (is_same_period, is_committed, ack) {

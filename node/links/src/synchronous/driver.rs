@@ -1,7 +1,7 @@
 //! Passes inputs to the machine and performs its actions.
 //!
-//! A *step* is one input with all the actions that follow from it. It holds the lock on role changes,
-//! so steps neither overlap each other nor a REPLICAOF.
+//! A *step* is one input with all the actions that follow from it. It holds the lock on role
+//! changes, so steps neither overlap each other nor a REPLICAOF.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -67,7 +67,8 @@ pub fn with_facts<T>(cx: &impl Context, inspect: impl FnOnce(&mut Machine, &Fact
     let shared = &cx.replication().shared;
     let config = &cx.config().replication;
     let history = &shared.history;
-    // Read first: a link that is up has installed the history that is read below.
+    // Read the link's state before the history. Otherwise a sync could end between the two reads,
+    // and the machine would see a link that is up together with the old history.
     let follower = shared.follower();
     let is_linked = follower.is_up();
     let has_link_failed = follower.next_timeout_ms().is_some();
@@ -84,7 +85,8 @@ pub fn with_facts<T>(cx: &impl Context, inspect: impl FnOnce(&mut Machine, &Fact
         shared.replicas().iter().any(|replica| replica.ticket.is_some() && is_syncing(replica));
     let is_exact = history.data_matches_log();
     let synced = cx.persistence().aof().synced();
-    // Locked before the offset is read, so that no record separates the two.
+    // A record that was logged in between would make the offset and the machine disagree. So the
+    // machine is locked before the offset is read.
     let mut machine = shared.synchronous.machine();
     let facts = Facts {
         now_ms: ringfort_net::clock::monotonic_us() / 1000,
@@ -130,7 +132,7 @@ pub fn request_tick(cx: &mut impl Context) {
     });
 }
 
-/// Runs periodically on worker 0.
+/// Schedules a step, unless synchronous replication is off. Runs periodically on worker 0.
 pub fn tick_if_enabled(cx: &mut impl Context) {
     let is_idle = cx.replication().shared.synchronous.machine().is_idle();
     if !is_idle || cx.config().replication.min_sync_replicas > 0 {
@@ -201,6 +203,7 @@ async fn perform<C: Context>(cx: &Handle<C>, action: Action) {
     }
 }
 
+/// Stops all changes to the log: closes a replica's link, or demotes a primary.
 async fn freeze(cx: &Handle<impl Context>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     if shared.history.is_replica() {
@@ -216,12 +219,14 @@ async fn freeze(cx: &Handle<impl Context>) {
     }
 }
 
+/// Connects to the same primary again after the link was closed.
 pub(crate) async fn reopen_link<C: Context>(cx: &Handle<C>) {
     let start =
         |cx: &mut C| update_follower(cx, |follower, _| follower.start(follower.asks_takeover()));
     on_worker(cx, 0, start).await;
 }
 
+/// Writes `state` to the state file, and passes the result to the machine.
 async fn store(cx: &Handle<impl Context>, state: State) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let file = Arc::clone(&shared.synchronous.file);
@@ -241,6 +246,8 @@ async fn configure<C: Context>(cx: &Handle<C>, k: usize) {
     C::reconfigure(cx, |config| config.replication.min_sync_replicas = k as u32).await;
 }
 
+/// Makes this node the primary of the term that it has won. The gates open first, so that no reply
+/// is sent before its commit.
 async fn lead(cx: &Handle<impl Context>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     shared.synchronous.commit.begin_leading();

@@ -25,6 +25,7 @@ use crate::{Context, Replication, barrier};
 /// A connection with more unanswered reads than this waits for the writes to all slots.
 const SLOTS_MAX: usize = 1024;
 
+/// One worker's record of the data that its connections' replies depend on.
 #[derive(Default)]
 pub struct Gate {
     /// Whether this node is a synchronous primary.
@@ -39,7 +40,8 @@ pub struct Gate {
 /// The data that a connection's unsent and upcoming replies depend on.
 #[derive(Default)]
 struct Dependency {
-    /// The dependency is void for a later connection with the same index.
+    /// Identifies the connection. A later connection may reuse its index, and must not inherit this
+    /// dependency.
     token: u64,
     scope: Scope,
     /// The position in the output of the first reply that depends on the data.
@@ -47,6 +49,7 @@ struct Dependency {
     slots: Vec<Slot>,
 }
 
+/// The data that replies depend on. A later variant overrides an earlier one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
     #[default]
@@ -56,15 +59,22 @@ enum Scope {
     Failed(Failure),
 }
 
+/// The reason why replies are replaced with errors.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
+    /// No quorum has confirmed the writes within `min-sync-replicas-timeout`.
     TimedOut,
+    /// This node has stopped being the primary.
     Deposed,
 }
 
+/// The decision about output that cannot be sent at once. `start` is the position in it of the
+/// first reply that depends on the data.
 #[derive(Clone, Copy)]
 pub enum Verdict {
+    /// The output waits in the barrier for `offset`.
     Hold { offset: u64, until: Until, start: usize },
+    /// The replies from `start` on are replaced with errors.
     Fail { start: usize, reason: Failure },
 }
 
@@ -80,17 +90,21 @@ impl Dependency {
 }
 
 impl Gate {
+    /// Returns whether this node is a synchronous primary, whose replies wait for commits.
     #[inline]
     pub fn is_open(&self) -> bool {
         self.is_open
     }
 
+    /// Returns whether any connection has ever had a dependency. If not, no output needs
+    /// [`decide`].
     #[inline]
     pub fn has_dependencies(&self) -> bool {
         !self.dependencies.is_empty()
     }
 
-    /// `written_to` is the log's end after this worker's last append.
+    /// Records whether this worker has appended to the log since its last flush. `written_to` is
+    /// the log's end after its last append.
     #[inline]
     pub fn begin_flush(&mut self, written_to: u64) {
         self.has_appended = std::mem::replace(&mut self.written_to, written_to) != written_to;
@@ -222,9 +236,10 @@ pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) 
     let offset = match scope {
         Scope::Failed(reason) => return Some(Verdict::Fail { start, reason }),
         _ if writes => offset_for_write(cx),
-        // A later acknowledgement shows that this node was still the primary (rule 19).
+        // Without a lease, another primary may have been elected, and the read could be stale. So
+        // it waits for the commit of a later append (rule 19 in `replication/model/README.md`).
         _ if !may_read_unconfirmed(cx) => {
-            // A primary that is being demoted can no longer ask for one.
+            // A primary that is being demoted cannot append, so the wait would never succeed.
             if cx.keyspace().settings.is_replica {
                 return Some(Verdict::Fail { start, reason: Failure::Deposed });
             }
@@ -244,8 +259,9 @@ pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) 
     })
 }
 
-/// A write that has changed nothing, such as a failed SET NX, must not succeed on a primary that has
-/// been replaced. So it too waits for something that was appended after it arrived.
+/// Returns the offset that a write waits for. A write that has changed nothing, such as a failed
+/// SET NX, appends nothing, and could succeed on a primary that has been replaced. So it waits for
+/// a GETACK unless this worker has appended something else.
 fn offset_for_write(cx: &mut impl Context) -> u64 {
     if !std::mem::replace(&mut gate(cx).has_appended, true) {
         request_acks(cx);
@@ -254,12 +270,14 @@ fn offset_for_write(cx: &mut impl Context) -> u64 {
     cx.history().log.written_end()
 }
 
+/// Returns whether a read may be answered without confirming that this node is still the primary.
 #[inline]
 pub(super) fn may_read_unconfirmed(cx: &impl Context) -> bool {
     cx.replication().shared.synchronous.commit.has_lease()
         || cx.config().replication.quorum_allow_stale_reads
 }
 
+/// Returns the offset that a read of the connection with index `at` waits for, or 0.
 fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
     let shared = &cx.replication().shared;
     let slots = &cx.replication().gate.dependencies[at].slots;
@@ -269,7 +287,8 @@ fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
     if commit.offset() >= end {
         return 0;
     }
-    // With a quorum, waiting for the whole log is better than waiting for a lock.
+    // If another worker has the index locked, the read waits for the whole log instead. Without a
+    // quorum that wait would fail, so the worker then waits for the lock.
     let waits = shared.history.restrictions.has(Cause::NoQuorum);
     let offset = commit.with_pending(log, waits, |pending| match scope {
         Scope::Slots => slots.iter().map(|slot| pending.of_slot(*slot)).max().unwrap_or(0),
@@ -278,8 +297,8 @@ fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
     offset.unwrap_or(end).max(commit.slots_end())
 }
 
-/// Replaces the replies in `bytes` from `start` on with errors, as well as all later ones, and has
-/// the connection closed. A subscriber gets nothing, because it would take an error for a reply.
+/// Replaces the replies in `bytes` from `start` on with errors, as well as all later ones, and then
+/// closes the connection. A subscriber gets nothing, because it would take an error for a reply.
 #[cold]
 pub fn fail<C: Context>(
     cx: &mut C,
@@ -291,7 +310,7 @@ pub fn fail<C: Context>(
     let mut replies = 0;
     let may_redirect = reason == Failure::Deposed && !connection.is_mid_reply();
     let start = if may_redirect { start + redirection_bytes(&bytes[start..]) } else { start };
-    // Nothing can follow a part of a reply.
+    // If a reply has been sent in part, the client would read an error as the rest of it.
     let mut rest = if connection.is_mid_reply() { &[] } else { &bytes[start..] };
     while let Ok(Some(length)) = ReplyFrame::default().length(rest) {
         replies += usize::from(rest[0] != b'>' && !connection.is_subscriber());
@@ -328,7 +347,8 @@ fn redirection_bytes(output: &[u8]) -> usize {
 pub(super) fn open<C: Context>(cx: &mut C) {
     let (Replication { gate, .. }, server) = cx.replication_and_server();
     gate.is_open = true;
-    // A blocked client, or one that waits for locks, has passed `note_command` already.
+    // A blocked client, or one that waits for locks, started its command while the gate was closed.
+    // Its reply would not be held, so its dependency is recorded here.
     let is_running = |connection: &Connection<C>| {
         connection.wait() == Wait::Task && last_command_uses_data(connection)
     };

@@ -20,8 +20,10 @@ use crate::requests::host_of;
 use crate::role::{Follow, follow_locked};
 use crate::synchronous::driver::{step_locked, with_facts};
 
+/// The REPLCONF option that carries a request.
 pub const OPTION: &str = "ringfort-member";
 
+/// How long a member waits for the reply to a request.
 const TIMEOUT_MS: u64 = 2000;
 
 /// Returns the address at which other members reach this node. The host is known only if it is
@@ -49,7 +51,8 @@ pub async fn send(
 ) -> Result<Reply, String> {
     let mut request = request.clone();
     if let Ask::Heartbeat(heartbeat) = &mut request.ask {
-        // The membership may have the address from before a restart.
+        // The membership may have this node's address from before a restart, so send the current
+        // one.
         heartbeat.address = own_address(cx.borrow().config());
     }
     let target = target_of(&*cx.borrow(), to.host().to_owned(), to.port());
@@ -97,7 +100,8 @@ pub fn answer<C: Context>(
             return Ok(Flow::Next);
         }
         Ask::Join(join) => {
-            // The replica may have used a name that always points at the current primary.
+            // The replica may have used a name that always points at the current primary. That name
+            // does not identify this node, so its announced address replaces it.
             let own = own_address(cx.config());
             if own.is_known() {
                 join.primary = own;
@@ -115,7 +119,8 @@ pub fn answer<C: Context>(
     }))
 }
 
-/// Follows the sender of a heartbeat. A former primary disconnects its clients, as a sentinel would.
+/// Follows the sender of a heartbeat. A former primary disconnects its clients, as a sentinel
+/// would.
 async fn follow_elected(cx: &Handle<impl Context>, request: Request) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let _role_lock = shared.role_changes.lock().await;
@@ -127,7 +132,7 @@ async fn follow_elected(cx: &Handle<impl Context>, request: Request) {
     }
     ringfort_server::notice!("Following {address}, which the shard has elected as its primary");
     let was_primary = !shared.history.restrictions.shows_replica();
-    // Their waiting reads must not run on a replica.
+    // The clients' waiting reads would otherwise run on a replica, and could return stale data.
     if was_primary {
         on_all_workers(cx, close_clients).await;
     }

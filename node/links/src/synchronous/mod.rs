@@ -1,5 +1,6 @@
 //! Synchronous replication in the data role: the I/O around
-//! [`ringfort_replication::synchronous::Machine`], and holding back replies until they are committed.
+//! [`ringfort_replication::synchronous::Machine`], and holding back replies until they are
+//! committed.
 //!
 //! A candidate is a replica as far as the rest of the node is concerned, because it must not change
 //! its data and may have to fetch a log. The hold `Unelected` makes it look like a primary.
@@ -82,6 +83,7 @@ impl Synchronous {
         })
     }
 
+    /// Locks the state machine. Inputs that may cause actions go through [`driver::step`].
     pub fn machine(&self) -> MutexGuard<'_, Machine> {
         lock(&self.machine)
     }
@@ -92,18 +94,20 @@ impl Synchronous {
         self.is_member.load(Relaxed)
     }
 
-    /// Returns whether the cluster should promote this replica, although its primary has not failed.
+    /// Returns whether the cluster should promote this replica, although its primary has not
+    /// failed.
     pub fn needs_primary(&self) -> bool {
         self.needs_primary.load(Relaxed)
     }
 
-    /// Identifies a time during which this node has led one term, or has not led at all.
+    /// Returns a number that changes whenever this node starts or stops leading a term.
     pub fn period(&self) -> u64 {
         self.commit.period()
     }
 
-    /// Returns the log's end and its summary. Records are logged under the machine's lock, so none
-    /// can separate them.
+    /// Returns the log's end and its summary. A record that was logged between the two reads would
+    /// make them disagree, so both are read under the machine's lock, which logging a record needs
+    /// too.
     pub fn log_end(&self, history: &History) -> (u64, Option<LogSummary>) {
         let is_exact = history.data_matches_log();
         let machine = self.machine();

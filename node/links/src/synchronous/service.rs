@@ -31,7 +31,8 @@ pub fn restrict_at_start(shared: &LinksShared) {
         shared.history.update(|history| history.start_as_replica());
     }
     restrict(shared, machine.service());
-    // Otherwise the first announcement also starts the pause.
+    // An announcement of an unchanged service does nothing. So a restricted service is not recorded
+    // here, and the first announcement starts its pause on the workers.
     lock(&shared.synchronous.announced).service = match machine.service() {
         Service::Everything => Some(Service::Everything),
         Service::Reads | Service::Nothing => None,
@@ -99,7 +100,8 @@ pub(super) async fn announce(cx: &Handle<impl Context>) {
     if Some(service) == before {
         return;
     }
-    // No command may be refused before it has had the chance to wait.
+    // A command must be able to wait before it is refused. So a stricter restriction takes effect
+    // only after the pause has started, and a looser one at once.
     if Some(service) < before {
         restrict(&shared, service);
     }

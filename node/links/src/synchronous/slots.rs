@@ -1,5 +1,6 @@
-//! Keeps the cluster slots of the shard in its log. `period` is that of the election after which the
-//! cluster has reported them.
+//! Keeps the cluster slots of the shard in its log. The node may have stopped leading since the
+//! cluster reported the slots. So each function takes the [`commit::period`] of that report, and
+//! checks that it is still current.
 
 use ringfort_replication::synchronous::Slots;
 use ringfort_resp::error::Error;
@@ -41,15 +42,16 @@ pub async fn note_in_force(cx: &Handle<impl Context>, period: u64) {
 /// Waits for as long as it takes to commit `slots`, which are logged and in force. Returns false
 /// if other slots are logged first, or `period` ends.
 pub async fn wait_for_commit(cx: &Handle<impl Context>, period: u64, slots: Slots) -> bool {
-    /// No acknowledgement announces the end of the wait if the operator makes the node the only
-    /// member.
+    /// If the operator makes this node the only member, no acknowledgement ends the wait. So the
+    /// commit offset is also polled at this interval.
     const RECHECK_MS: u64 = 100;
     let synchronous = cx.borrow().replication().shared.synchronous.clone();
     let end = cx.borrow().history().log.end();
     loop {
         let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + RECHECK_MS;
         let ack = next_ack(cx, Some(deadline_ms));
-        // The offset is read first, so that it cannot belong to a later term.
+        // The commit offset of a later term proves nothing about this log. So read the offset
+        // first, and then check that the period is the same.
         let is_committed = synchronous.commit.offset() >= end;
         if synchronous.period() != period || synchronous.machine().slots() != Some(&slots) {
             return false;
@@ -67,7 +69,7 @@ pub async fn wait_for_commit(cx: &Handle<impl Context>, period: u64, slots: Slot
 pub async fn confirm(cx: &Handle<impl Context>, period: u64) -> Result<(), Error> {
     let synchronous = cx.borrow().replication().shared.synchronous.clone();
     let is_committed = synchronous.commit.slots_end() <= synchronous.commit.offset();
-    // A sealed log has refused the slots.
+    // A shutdown has sealed the log, so the record with the slots may be missing from it.
     if cx.borrow().history().log.is_sealed() {
         return Err(Error::new("UNCOMMITTED This node is shutting down"));
     }

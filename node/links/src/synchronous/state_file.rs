@@ -14,6 +14,7 @@ use ringfort_server::{lock, os_error_text};
 
 const TAKEN: &str = "it belongs to another node; give each its own quorum-state-file";
 
+/// The state file, and this process's lock on it.
 pub struct QuorumFile {
     path: PathBuf,
     /// The current file, unless this node has none yet.
@@ -39,7 +40,8 @@ impl QuorumFile {
         };
         match try_lock(&file) {
             Ok(()) => {}
-            // Asynchronous nodes may share a directory with any other.
+            // The file belongs to another node in the same directory. An asynchronous node needs no
+            // file, so it starts anyway.
             Err(TryLockError::WouldBlock) if config.replication.min_sync_replicas == 0 => {
                 return Ok((own, None));
             }
