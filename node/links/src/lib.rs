@@ -4,7 +4,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `publish`, `maintenance` | the node's own commands in the replication log, and trimming it |
-//! | `requests` | REPLCONF and PSYNC from this node's replicas |
+//! | `requests`, `psync` | REPLCONF and PSYNC from this node's replicas |
 //! | `serve`, `session` | their connections: sending, timeouts, closing |
 //! | `full_sync`, `payload` | taking a snapshot for replicas, and sending it to each |
 //! | `transfers`, `channels` | interleaved syncs, and syncs over two connections |
@@ -39,6 +39,7 @@ mod payload;
 mod peers;
 pub mod pressure;
 mod progress;
+mod psync;
 pub mod publish;
 pub mod requests;
 pub mod role;

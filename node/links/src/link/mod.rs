@@ -20,22 +20,22 @@
 //! because it nearly always waits for locks. It then sends no periodic acknowledgement, so that its
 //! primary does not count it as good.
 //!
-//! **Closing.** The primary may have acknowledged every write that it has sent, and may be gone. So
-//! a link that ends, for whatever reason, first shuts its socket down, reads what has arrived
-//! there, and applies every complete command. Only a partial command or transaction is dropped, or
-//! the rest of a stream that cannot be applied.
+//! A link that ends still applies the commands that have arrived; see the module `closing`.
 
 mod buffer;
+mod closing;
 mod connect;
 mod follower;
 pub(crate) mod incoming;
 mod install;
 pub(crate) mod parallel;
+mod watch;
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use closing::{close_channel, close_link, has_open_link, send_cancel};
+pub use closing::{forget_link, may_close_link, note_link_ended, stop};
 use connect::{PendingHandshake, advance_handshake};
-use follower::tick_follower;
 pub use follower::{target_of, update_follower};
 pub use incoming::{IncomingSync, SyncReport};
 use incoming::{incoming, receive_sync};
@@ -46,13 +46,14 @@ use ringfort_core::propagation::dialect::Dialect;
 use ringfort_persistence::append_only::progress::await_sync;
 use ringfort_replication::append_only::relative_ttls::with_absolute_ttls;
 use ringfort_replication::handshake::OLDER_REPLICA;
-use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, StreamCursor};
+use ringfort_replication::replica::{self, LinkTimer, StreamCursor};
 use ringfort_replication::synchronous::{Record, Words};
 use ringfort_resp::args::Args;
 use ringfort_resp::encode::write_command;
 use ringfort_resp::log_text;
 use ringfort_server::holds::Actions;
-use ringfort_server::{Connection, ConnectionId, ConnectionKind, Peers, Wait};
+use ringfort_server::{Connection, ConnectionKind, Peers, Wait};
+pub use watch::watch_link;
 
 use crate::join::log_with_records;
 use crate::publish::log_grew;
@@ -260,8 +261,6 @@ fn become_streaming<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     }
 }
 
-// --- The stream ------------------------------------------------------------------------------
-
 /// Advances the link's position in the primary's stream past a command that has run or started,
 /// unless a transaction is open. The command ends `end` bytes into the current input.
 pub fn note_ran(connection: &mut Connection<impl Context>, end: usize) {
@@ -463,192 +462,10 @@ fn log_broken_stream(shared: &LinksShared, reason: &str) {
     shared.counters.unknown_commands.fetch_add(1, Relaxed);
 }
 
-/// Returns whether a connection can be removed now. If it is the link to the primary and may have
-/// commands to apply, only shuts its socket down and returns false.
-pub fn may_close_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) -> bool {
-    let is_finished = is_finished(connection);
-    if is_finished {
-        return true;
-    }
-    let Some(link) = connection.kind_mut().link_mut() else { return true };
-    if !link.closing {
-        link.closing = true;
-        cx.server_mut().sockets_mut().hang_up(connection.slot());
-    }
-    cx.server_mut().mark_dirty(connection.index(), connection);
-    false
-}
-
-/// Handles the end of a connection's input. Returns false unless that is a stream of commands.
-pub fn note_link_ended(cx: &mut impl Context, index: ConnectionId) -> bool {
-    let link =
-        cx.server_mut().connection(index).and_then(|connection| connection.kind_mut().link_mut());
-    let Some(link) = link.filter(|link| link.takes_commands()) else { return false };
-    link.has_ended = true;
-    cx.close_connection(index);
-    true
-}
-
-/// Cleans up after the connection to the primary has closed: logs the applied commands, and tells
-/// the follower.
-pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
-    settle_link(cx, connection);
-    let Some(link) = connection.kind_mut().take_link() else { return };
-    connection.session_mut().transaction = None;
-    if link.is_streaming() {
-        cx.replication_mut().records.clear();
-    }
-    // A proxy in front of the primary may close the connection instead of refusing the command.
-    if matches!(&link.phase, LinkPhase::Handshake(pending) if pending.awaits_settings())
-        && cx.replication().shared.follower().is_following()
-    {
-        ringfort_server::warning!("The primary has not answered CONFIG GET. Retrying without it");
-        cx.replication_mut().skips_settings = true;
-        update_follower(cx, |follower, _| follower.reconnect_at_once());
-    }
-    if cx.replication().link_index != Some(connection.index()) {
-        return forget_channel(cx, connection.index());
-    }
-    cx.replication_mut().link_index = None;
-    update_follower(cx, |follower, now_ms| follower.handle_link_closed(now_ms));
-    close_channel(cx);
-    ringfort_server::warning!("{}", log_text::PRIMARY_LOST);
-}
-
-/// Handles the end of the second connection. That is expected once the RDB has arrived.
-fn forget_channel(cx: &mut impl Context, index: ConnectionId) {
-    let was_current = cx.replication_mut().channel_index.take_if(|current| *current == index);
-    if was_current.is_some() && !incoming(cx).is_some_and(|sync| sync.is_installing()) {
-        update_follower(cx, |follower, _| {
-            follower.abort_sync("the connection for the snapshot was lost")
-        });
-        close_link(cx);
-    }
-}
-
-/// Closes the second connection, unless it is being served now.
-fn close_channel(cx: &mut impl Context) {
-    if let Some(index) = cx.replication().channel_index
-        && cx.server_mut().connection(index).is_some()
-    {
-        cx.replication_mut().channel_index = None;
-        cx.close_connection(index);
-    }
-}
-
 /// Returns the main connection's link, unless it is being served now.
 fn main_link(cx: &mut impl Context) -> Option<&mut PrimaryLink> {
     let index = cx.replication().link_index?;
     cx.server_mut().connection(index)?.kind_mut().link_mut()
-}
-
-/// Stops following the primary, and starts closing the link.
-pub fn stop(cx: &mut impl Context) {
-    // The primary would otherwise wait for this node to resume its sync.
-    send_cancel(cx);
-    update_follower(cx, |follower, _| follower.stop());
-    cx.replication_mut().skips_settings = false;
-    resume_link(cx);
-    end_link(cx);
-}
-
-/// Queues a message that cancels an interleaved sync. The link sends it before it closes.
-fn send_cancel(cx: &mut impl Context) {
-    if let Some(link) = main_link(cx).filter(|link| matches!(link.phase, LinkPhase::Interleaved)) {
-        link.send(&CANCEL);
-        link.flushes_before_closing = true;
-    }
-}
-
-/// Starts closing the link to the primary, if there is one, and drops its input.
-fn close_link(cx: &mut impl Context) {
-    if let Some(link) = main_link(cx) {
-        link.is_broken = true;
-    }
-    end_link(cx);
-}
-
-/// Starts closing the link to the primary, if there is one. It still applies what has arrived.
-fn end_link(cx: &mut impl Context) {
-    let Some(index) = cx.replication().link_index else { return };
-    let Some(connection) = cx.server_mut().connection(index) else { return };
-    if connection.kind().link().is_some_and(|link| link.flushes_before_closing) {
-        connection.close_after_reply();
-        cx.server_mut().list_dirty(index);
-    } else {
-        cx.close_connection(index);
-    }
-}
-
-fn has_open_link(cx: &mut impl Context) -> bool {
-    main_link(cx).is_some_and(|link| !link.closing)
-}
-
-/// Periodically sends acknowledgements or keepalives to the primary, and closes a link that has
-/// timed out.
-pub fn watch_link(cx: &mut impl Context) {
-    let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
-    tick_follower(cx);
-    note_progress(cx);
-    let replication = &cx.replication();
-    for index in [replication.channel_index, replication.link_index].into_iter().flatten() {
-        let Some(mut connection) = cx.server_mut().take_connection(index) else { continue };
-        let is_alive = watch_connection(cx, &mut connection, timeout_ms);
-        cx.server_mut().mark_dirty(index, &mut connection);
-        cx.server_mut().put_connection(index, connection);
-        if !is_alive {
-            ringfort_server::warning!("The primary has been silent for longer than repl-timeout");
-            cx.close_connection(index);
-        }
-    }
-}
-
-/// Counts having nothing to apply as progress, and reports a stalled link that has ended.
-fn note_progress(cx: &mut impl Context) {
-    let link = cx.replication().link_index.and_then(|index| cx.server_mut().connection(index));
-    let has_backlog = link.as_ref().is_some_and(|connection| connection.is_receiving_paused());
-    let is_waiting = link.is_some_and(|connection| {
-        connection.kind().link().is_some_and(PrimaryLink::is_streaming)
-            && has_pending_commands(connection)
-    });
-    cx.replication_mut().is_link_starved = has_backlog && cx.awaits_stripes();
-    let now_ms = cx.now().mono_ms();
-    if !is_waiting {
-        cx.replication().shared.progress_ms.store(now_ms, Relaxed);
-    } else if !has_open_link(cx) && cx.replication().shared.is_stalled(now_ms) {
-        update_follower(cx, |follower, now_ms| follower.handle_link_stranded(now_ms));
-    }
-}
-
-/// Returns false if the connection has timed out.
-fn watch_connection<C: Context>(
-    cx: &mut C,
-    connection: &mut Connection<C>,
-    timeout_ms: u64,
-) -> bool {
-    let now_ms = cx.now().mono_ms();
-    let is_paused = connection.is_receiving_paused();
-    let is_main = cx.replication().link_index == Some(connection.index());
-    let Some(link) = connection.kind_mut().link_mut().filter(|link| !link.closing) else {
-        return true;
-    };
-    link.cursor.shrink();
-    let is_installing = incoming(cx).is_some_and(|sync| sync.is_installing());
-    let has_channel = cx.replication().channel_index.is_some();
-    let is_stalled = cx.replication().shared.is_stalled(now_ms);
-    let facts = LinkFacts { is_main, has_channel, is_installing, is_paused, is_stalled };
-    match link.timer.tick(&link.phase, facts, now_ms) {
-        Some(Keepalive::Newline) => link.output.push(b'\n'),
-        Some(Keepalive::Confirmation) => {
-            let position = incoming(cx).and_then(|sync| sync.poll_confirmation(true));
-            if let Some(position) = position {
-                link.confirm(position);
-            }
-        }
-        Some(Keepalive::Ack) => push_ack(&mut link.output, &cx.replication().shared),
-        None => {}
-    }
-    !link.timer.has_expired(timeout_ms, now_ms)
 }
 
 /// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
