@@ -1,4 +1,4 @@
-# The manual's page docs/helm.md describes these values and their limits.
+# The manual describes these values in docs/helm.md, and their limits in docs/limits.md.
 
 # standalone, replicated or cluster.
 mode: replicated

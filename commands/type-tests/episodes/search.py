@@ -1,4 +1,4 @@
-"""Random indexes, documents and queries, without the differences that docs/search.md lists.
+"""Random indexes, documents and queries, without the differences that docs/limits.md lists.
 
 Documents are written once, because Redis's scores count replaced ones until its garbage collection.
 """
