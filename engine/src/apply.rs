@@ -5,7 +5,7 @@ use ringfort_server::monitor;
 
 use crate::admission::Permit;
 use crate::client::Client;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::node::Node;
 use crate::prepare::Prepared;
 use crate::worker::{Worker, WorkerHandle};
@@ -19,7 +19,7 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub fn apply_command(
         &mut self,
-        context: Context,
+        context: CommandContext,
         command: Command,
         prepared: &Prepared,
         reply: &mut Vec<u8>,
@@ -45,7 +45,7 @@ impl<N: Node> Worker<N> {
 /// Runs commands that need a task, such as scripts or FLUSHALL, as one atomic unit.
 pub async fn apply_unit<N: Node>(
     worker: &WorkerHandle<N>,
-    context: Context,
+    context: CommandContext,
     mut commands: Vec<OwnedCommand>,
 ) {
     let client = Client::without_connection(worker, context);

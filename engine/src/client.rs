@@ -18,7 +18,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::admission::Admission;
 use crate::conflicts::{INTERRUPTED, LostAttempts};
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::key_access::KeyAccess;
 use crate::locks::{OWN_WORK, TaskGuard, all_stripes, lock_unless_busy};
 use crate::node::Node;
@@ -76,7 +76,10 @@ impl<N: Node> DerefMut for Client<N> {
 }
 
 impl<N: Node> Client<N> {
-    pub(crate) fn without_connection(worker: &WorkerHandle<N>, context: Context) -> Client<N> {
+    pub(crate) fn without_connection(
+        worker: &WorkerHandle<N>,
+        context: CommandContext,
+    ) -> Client<N> {
         let client = ringfort_server::Client {
             worker: Rc::clone(worker),
             index: ConnectionId::NONE,
@@ -144,8 +147,8 @@ impl<N: Node> Client<N> {
         result
     }
 
-    pub fn context(&self) -> Context {
-        Context {
+    pub fn context(&self) -> CommandContext {
+        CommandContext {
             database: self.database,
             protocol: self.protocol,
             caller: self.caller,

@@ -23,7 +23,7 @@ use crate::worker::{Connection, Worker};
 
 /// The client state and time that a command runs with.
 #[derive(Clone, Copy, Debug)]
-pub struct Context {
+pub struct CommandContext {
     pub database: usize,
     pub protocol: Protocol,
     pub caller: Caller,
@@ -47,11 +47,18 @@ pub(crate) enum Attempted {
     Cold(Box<ReadSet>),
 }
 
-impl Context {
+impl CommandContext {
     /// Returns the context of a command that the node runs itself, with its primary's privileges.
-    pub fn of_node(database: usize, now: i64) -> Context {
+    pub fn of_node(database: usize, now: i64) -> CommandContext {
         let caller = Caller { is_primary: true, ..Caller::default() };
-        Context { database, protocol: Protocol::Resp2, caller, client: 0, now, must_run: false }
+        CommandContext {
+            database,
+            protocol: Protocol::Resp2,
+            caller,
+            client: 0,
+            now,
+            must_run: false,
+        }
     }
 
     /// Marks the context as that of a command whose reply goes to a script; see
@@ -72,8 +79,8 @@ impl Context {
 impl<N: Node> Worker<N> {
     /// Returns the context for a command that `connection` runs now.
     #[inline]
-    pub(crate) fn context_of(&self, connection: &Connection<N>) -> Context {
-        Context {
+    pub(crate) fn context_of(&self, connection: &Connection<N>) -> CommandContext {
+        CommandContext {
             database: connection.session().database,
             protocol: connection.session().protocol,
             caller: connection.session().caller,
@@ -281,7 +288,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn count_error(
         &mut self,
         command: &Command,
-        context: &Context,
+        context: &CommandContext,
         error: &Error,
         reports: Option<&mut Reports>,
     ) {
@@ -302,7 +309,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn conclude(
         &mut self,
         command: &Command,
-        context: &Context,
+        context: &CommandContext,
         failed: bool,
         reply_bytes: usize,
         reports: Option<&mut Reports>,
@@ -317,7 +324,7 @@ impl<N: Node> Worker<N> {
     /// Disconnects the client whose reply was truncated at the output buffer limit. Does nothing if
     /// the reply was for the primary or a script.
     #[cold]
-    pub(crate) fn close_on_output_limit(&mut self, context: Context) {
+    pub(crate) fn close_on_output_limit(&mut self, context: CommandContext) {
         // Replies to the primary are discarded, and a script detects the truncation itself.
         if !context.caller.is_primary && !context.caller.is_script {
             ringfort_server::close_on_output_limit(self, context.client);

@@ -3,7 +3,7 @@
 use ringfort_core::command::growth::GrowthLimit;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::node::Node;
 use crate::tier::WorkerTier;
 use crate::worker::Worker;
@@ -23,7 +23,7 @@ pub enum RoomToGrow {
 
 impl<N: Node> Worker<N> {
     /// Returns the limit on what a command adds at once.
-    pub(crate) fn growth_limit(&self, context: &Context) -> GrowthLimit {
+    pub(crate) fn growth_limit(&self, context: &CommandContext) -> GrowthLimit {
         let account = &self.shared().growth;
         let maxmemory = self.settings().maxmemory;
         let must_run = context.caller.is_primary || context.must_run;

@@ -6,7 +6,7 @@
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_store::{DatasetCharge, thread_dataset_bytes};
 
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -21,7 +21,7 @@ impl KeyCopies {
     pub(crate) fn new<'k, N: Node>(
         worker: &mut Worker<N>,
         names: impl Iterator<Item = &'k [u8]>,
-        context: Context,
+        context: CommandContext,
     ) -> Box<KeyCopies> {
         let tracker = if context.caller.caches { context.caller.tracker } else { None };
         let mut correction = DatasetCharge::default();

@@ -51,7 +51,7 @@ use ringfort_store::number_set::NumberSet;
 use crate::admission::{Admitted, Permit};
 use crate::client::Client;
 use crate::cold::NotLoaded;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::locks::Locked;
 use crate::node::Node;
 use crate::worker::{Connection, Worker};
@@ -67,7 +67,7 @@ struct Blocked {
     home: usize,
     command: OwnedCommand,
     handler: KeysHandler,
-    context: Context,
+    context: CommandContext,
     permit: Permit,
     inbox: Option<Arc<Inbox>>,
 }
@@ -340,7 +340,7 @@ impl<N: Node> Worker<N> {
     /// Serves a blocked client if key `name` has data for it and no other worker was first. Fails
     /// with the stripes of its command if one of them is unavailable.
     fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
-        let context = Context { now: self.server().now().wall_ms, ..blocked.context };
+        let context = CommandContext { now: self.server().now().wall_ms, ..blocked.context };
         let command = blocked.command.get();
         let key: Key = self.keyspace().hasher.key(name);
         let find = |keyspace: &mut Keyspace| {
@@ -417,7 +417,7 @@ impl<N: Node> Worker<N> {
                 connection.and_then(|connection| connection.session().restricted_user().cloned());
             let Some(user) = user else { return Ok(()) };
             let sender = Sender::Client(context.client);
-            let place = access::Context::TopLevel;
+            let place = access::CallSite::TopLevel;
             let allowed = server.enforce(sender, &user, &command, context.database, place);
             allowed.inspect_err(|error| {
                 server.command_stats_mut().rejected(command.spec);
@@ -429,7 +429,7 @@ impl<N: Node> Worker<N> {
     /// Unblocks this worker's blocked clients for which `check` fails, replying with its error.
     fn refuse_waiters(
         &mut self,
-        check: impl Fn(&mut Worker<N>, Command, Context) -> Result<(), Error>,
+        check: impl Fn(&mut Worker<N>, Command, CommandContext) -> Result<(), Error>,
     ) {
         let mut waiting = self.shared().key_waits.all();
         let home = self.server().id();
@@ -469,7 +469,7 @@ impl<N: Node> Worker<N> {
         let awaits_map = self.is_clustered() && self.is_handing_over();
         for blocked in self.shared().key_waits.all() {
             let redirects = self.redirects();
-            let Context { client, caller, protocol, .. } = blocked.context;
+            let CommandContext { client, caller, protocol, .. } = blocked.context;
             let connection = self.server_mut().connections_mut().client(client);
             if !connection.is_some_and(|connection| {
                 awaits_map || redirects && connection.session().follows_redirects

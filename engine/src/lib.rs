@@ -48,7 +48,7 @@ pub use admission::{Admitted, Permit, Restrictions};
 pub use apply::apply_unit;
 pub use client::Client;
 pub use conflicts::Requester;
-pub use execute::Context;
+pub use execute::CommandContext;
 pub use growth::RoomToGrow;
 pub use key_access::KeyAccess;
 pub use ledger::Ledger;

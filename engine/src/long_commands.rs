@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::admission::{Admitted, Permit};
 use crate::cold::{LoadedValues, attempt_when_read};
-use crate::execute::{Attempted, Context};
+use crate::execute::{Attempted, CommandContext};
 use crate::locks::Locked;
 use crate::node::Node;
 use crate::scripts::Reports;
@@ -117,12 +117,12 @@ fn start_read<N: Node>(
 ) -> Flow {
     let Admitted { command, context, .. } = *admitted;
     let held = worker.server_mut().connections_mut().held_mut().take::<ReadPermit>(index);
-    let ReadPermit { turn: compute_permit, reader } = match held {
+    let ReadPermit { compute: compute_permit, reader } = match held {
         Some(permit) => *permit,
         None => {
             let memory = worker.working_memory(&command, context);
             let executor = Arc::clone(&worker.server().shared().executor);
-            let mut permit = Box::pin(async move { executor.read_turn(memory).await });
+            let mut permit = Box::pin(async move { executor.read_permit(memory).await });
             match permit.as_mut().now_or_never() {
                 Some(permit) => permit,
                 // Until it has a permit it retains no values, so a client that leaves costs
@@ -152,7 +152,7 @@ fn start_read<N: Node>(
 pub async fn run_in_unit<N: Node>(
     unit: &mut Unit<N>,
     command: Command<'_>,
-    context: Context,
+    context: CommandContext,
     mut reports: Option<&mut Reports>,
 ) -> Vec<u8> {
     let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
@@ -169,7 +169,7 @@ pub async fn run_in_unit<N: Node>(
     }
     let worker = &unit.client.worker;
     let memory = unit.with(|worker| worker.working_memory(&command, context));
-    let compute_permit = executor(worker).command_turn(memory).await;
+    let compute_permit = executor(worker).compute_permit(memory).await;
     if unit.is_interrupted() && unit.reads_copies() {
         // Its keys are gone, and its caller discards the reply.
         unit.with(|worker| worker.release_loaded(loaded, &context));
@@ -194,7 +194,7 @@ pub async fn run_in_unit<N: Node>(
 impl<N: Node> Worker<N> {
     /// Estimates a job's working memory as the size of its arguments and values, whose keys must be
     /// locked. Returns `None` if it needs no reservation.
-    fn working_memory(&self, command: &Command, context: Context) -> Option<WorkingMemory> {
+    fn working_memory(&self, command: &Command, context: CommandContext) -> Option<WorkingMemory> {
         let limit_bytes = (self.settings().maxmemory / WORKING_FRACTION) as usize;
         if limit_bytes == 0 {
             return None;
@@ -206,7 +206,7 @@ impl<N: Node> Worker<N> {
         (bytes > UNRESERVED_BYTES_MAX).then_some(WorkingMemory { bytes, limit_bytes })
     }
 
-    fn begin_job(&mut self, command: &Command, context: Context) -> LimitedJob {
+    fn begin_job(&mut self, command: &Command, context: CommandContext) -> LimitedJob {
         self.stats_mut().long_commands += 1;
         self.remember_keys(command, &context, None);
         let limit = self.growth_limit(&context);
@@ -218,7 +218,7 @@ impl<N: Node> Worker<N> {
     fn finish_job(
         &mut self,
         command: &Command,
-        context: Context,
+        context: CommandContext,
         finished: Finished,
         mut reports: Option<&mut Reports>,
     ) -> Vec<u8> {

@@ -16,7 +16,7 @@ use ringfort_server::{ConnectionId, Flow, PeerHandler, ServiceEvent};
 use ringfort_store::{Database, KeyChanges};
 
 use crate::client::Client;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::ledger::Ledger;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
@@ -161,7 +161,7 @@ pub trait Node: Sized + 'static {
     fn on_primary_key_error(
         worker: &mut Worker<Self>,
         command: &Command,
-        context: &Context,
+        context: &CommandContext,
         error: &Error,
     );
 

@@ -84,7 +84,7 @@ impl<N: Node> Worker<N> {
                 connection.reply().ok();
             }
             Readonly | Readwrite => {
-                connection.session_mut().caller.reads_copies = which == Readonly;
+                connection.session_mut().caller.reads_replicas = which == Readonly;
                 connection.reply().ok();
             }
             Asking => {

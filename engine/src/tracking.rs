@@ -7,7 +7,7 @@ use ringfort_commands::table::Flags;
 use ringfort_commands::table::Command;
 use ringfort_store::Key;
 
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -19,7 +19,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn remember_keys(
         &mut self,
         command: &Command,
-        context: &Context,
+        context: &CommandContext,
         first: Option<Key>,
     ) {
         let Some(id) = context.caller.tracker else { return };

@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use ringfort_tls::{
-    Cipher, ClientAuth, Context, HandshakeProgress, Identity, PeerKind, TlsOptions,
+    Cipher, ClientAuth, HandshakeProgress, Identity, PeerKind, TlsContext, TlsOptions,
     inspect_certificates,
 };
 use rustls::pki_types::pem::PemObject;
@@ -28,7 +28,7 @@ const DER_SEQUENCE: u8 = 0x30;
 /// valid then.
 const NOW: Duration = Duration::from_secs(2_000_000_000);
 
-static CONTEXTS: LazyLock<[Context; 2]> = LazyLock::new(|| {
+static CONTEXTS: LazyLock<[TlsContext; 2]> = LazyLock::new(|| {
     let file = fixtures::path("fuzz/fixtures/localhost.pem");
     ["TLSv1.3", "TLSv1.2"].map(|version| {
         let (certificate_file, key_file) = (file.clone(), file.clone());
@@ -39,7 +39,7 @@ static CONTEXTS: LazyLock<[Context; 2]> = LazyLock::new(|| {
             protocols: version.to_owned(),
             ..TlsOptions::default()
         };
-        Context::load(options).unwrap()
+        TlsContext::load(options).unwrap()
     })
 });
 
@@ -113,7 +113,7 @@ fn check_records([mut sender, mut receiver]: [Cipher; 2], mut records: &[u8]) {
 
 /// Performs a TLS handshake in memory, and returns the record encryption state of the client and of
 /// the server, in that order.
-fn connect(context: &Context) -> [Cipher; 2] {
+fn connect(context: &TlsContext) -> [Cipher; 2] {
     let mut client = context.connect("localhost").unwrap();
     let mut server = context.accept(PeerKind::Clients).unwrap();
     let mut pipe = Pipe::default();

@@ -32,7 +32,7 @@ pub struct Run {
 #[derive(Debug)]
 pub struct Plan {
     /// The commands of each partition, in the order of the stream.
-    pub shares: Vec<Vec<Run>>,
+    pub partitions: Vec<Vec<Run>>,
     /// The stripes that the caller must lock.
     pub stripes: NumberSet,
     /// The length of the input that the plan covers.
@@ -42,15 +42,15 @@ pub struct Plan {
     pub database: usize,
     /// Whether the last partition is for the worker that builds the plan. That partition has half
     /// as many stripes as each of the others.
-    pub has_own_share: bool,
+    pub has_own_partition: bool,
 }
 
 impl Plan {
     /// Returns the index of the partition that has the commands on `stripe`.
-    pub fn share_of(&self, stripe: usize) -> usize {
-        match self.has_own_share {
-            true => stripe % (2 * self.shares.len() - 1) / 2,
-            false => stripe % self.shares.len(),
+    pub fn partition_of(&self, stripe: usize) -> usize {
+        match self.has_own_partition {
+            true => stripe % (2 * self.partitions.len() - 1) / 2,
+            false => stripe % self.partitions.len(),
         }
     }
 }
@@ -86,21 +86,15 @@ impl Planner {
     pub fn new(partitions: usize, database: usize, databases: usize) -> Planner {
         let partitions = (0..partitions).map(|_| Vec::new()).collect();
         let stripes = NumberSet::default();
-        let plan = Plan {
-            shares: partitions,
-            stripes,
-            bytes: 0,
-            commands: 0,
-            database,
-            has_own_share: false,
-        };
+        let plan =
+            Plan { partitions, stripes, bytes: 0, commands: 0, database, has_own_partition: false };
         Planner { plan, databases, excluded: None, has_ended: false, unit: Vec::new() }
     }
 
     /// Adds a partition for the worker that plans. Call it before [`Planner::extend`].
-    pub fn with_own_share(mut self) -> Planner {
-        self.plan.shares.push(Vec::new());
-        self.plan.has_own_share = true;
+    pub fn with_own_partition(mut self) -> Planner {
+        self.plan.partitions.push(Vec::new());
+        self.plan.has_own_partition = true;
         self
     }
 
@@ -179,7 +173,7 @@ impl Planner {
         let mut partition_of = |key: &[u8]| {
             let stripe = slot_of(key).stripe();
             self.plan.stripes.insert(stripe);
-            self.plan.share_of(stripe)
+            self.plan.partition_of(stripe)
         };
         if let Some(at) = command.spec.only_key() {
             return Some(Step::Write { partition: partition_of(command.args.at(at)) });
@@ -193,9 +187,9 @@ impl Planner {
     fn add_unit(&mut self, input: &[u8], end: usize, selected: usize) {
         let plan = &mut self.plan;
         plan.commands += self.unit.len() as u64;
-        let capacity = PLAN_BYTES_MAX / plan.shares.len();
+        let capacity = PLAN_BYTES_MAX / plan.partitions.len();
         for Write { partition, database, range } in self.unit.drain(..) {
-            let runs = &mut plan.shares[partition];
+            let runs = &mut plan.partitions[partition];
             if runs.last().is_none_or(|run| run.database != database) {
                 let commands = Vec::with_capacity(if runs.is_empty() { capacity } else { 0 });
                 runs.push(Run { database, commands });
@@ -298,7 +292,7 @@ mod tests {
             planner.extend(&input);
             let plan = planner.finish();
             prop_assert_eq!(plan.bytes, input.len());
-            for (runs, expected) in plan.shares.iter().zip(expected) {
+            for (runs, expected) in plan.partitions.iter().zip(expected) {
                 let bytes = runs
                     .iter()
                     .flat_map(|run| run.commands.iter().map(|byte| (run.database, *byte)));

@@ -67,7 +67,7 @@ enum BulkState {
         announced: u64,
         missing: u64,
     },
-    Mark(Box<EofMarker>),
+    EofMarker(Box<EofMarker>),
     Done,
 }
 
@@ -137,13 +137,13 @@ impl BulkReader {
                 *missing -= now as u64;
                 (*missing == 0).then_some(now)
             }
-            BulkState::Mark(mark) => mark.push(rest, &mut out),
+            BulkState::EofMarker(marker) => marker.push(rest, &mut out),
         };
-        if let (BulkState::Mark(mark), Some(ended)) = (&self.state, self.ended) {
+        if let (BulkState::EofMarker(marker), Some(ended)) = (&self.state, self.ended) {
             let wrong = match consumed {
                 Some(_) => self.passed > ended,
                 // A valid end marker would be complete by now.
-                None => self.passed + mark.held.len() as u64 >= ended + MARK_BYTES as u64,
+                None => self.passed + marker.held.len() as u64 >= ended + MARK_BYTES as u64,
             };
             if wrong {
                 return Err(BulkError::WrongMark);
@@ -166,7 +166,7 @@ impl BulkReader {
             BulkState::Done if ended < self.passed => {
                 return Err(BulkError::WrongLength { announced: self.passed, ended });
             }
-            BulkState::Mark(_) if ended < self.passed => return Err(BulkError::WrongMark),
+            BulkState::EofMarker(_) if ended < self.passed => return Err(BulkError::WrongMark),
             _ => {}
         }
         self.ended = Some(ended);
@@ -209,8 +209,8 @@ fn parse_header(line: &[u8]) -> Result<BulkState, BulkError> {
     if line.starts_with(b"-") {
         return Err(BulkError::Refused(text()));
     }
-    if let Some(Ok(mark)) = line.strip_prefix(b"$EOF:").map(TryInto::try_into) {
-        return Ok(BulkState::Mark(Box::new(EofMarker::new(mark))));
+    if let Some(Ok(marker)) = line.strip_prefix(b"$EOF:").map(TryInto::try_into) {
+        return Ok(BulkState::EofMarker(Box::new(EofMarker::new(marker))));
     }
     let length = line.strip_prefix(b"$").and_then(parse_integer);
     let announced = length.and_then(|length| u64::try_from(length).ok());

@@ -157,7 +157,7 @@ impl Pair {
 
     fn lease(&mut self, random: &mut Random, lease_ms: u64) {
         let id = format!("p{}", random.below(4));
-        let part = random.pick(&[LeaseRole::Guest, LeaseRole::Mover, LeaseRole::Gone]);
+        let part = random.pick(&[LeaseRole::User, LeaseRole::Mover, LeaseRole::Gone]);
         let in_force = random.below(self.number + 1);
         let known = if random.below(2) == 0 { self.number } else { in_force };
         let is_stranger = random.below(5) == 0;
@@ -272,7 +272,7 @@ fn out_of_memory_node_grants_leases() {
     let mut redis = Redis::start();
     redis.ask_words("CONFIG SET maxmemory 1");
     assert!(redis.ask_words("SET key value").is_error());
-    let command = scripts::lease(FOREVER_MS, "p", 0, &TableVersion::default(), LeaseRole::Guest);
+    let command = scripts::lease(FOREVER_MS, "p", 0, &TableVersion::default(), LeaseRole::User);
     let reply = redis.ask(&command);
     assert!(Lease::read(&reply).is_some(), "{reply:?}");
 }
@@ -283,7 +283,7 @@ fn out_of_memory_node_grants_leases() {
 fn node_that_rejects_writes_grants_leases_after_a_delay() {
     let mut redis = Redis::start();
     let lease = |redis: &mut Redis| {
-        let command = scripts::lease(0, "p", 0, &TableVersion::default(), LeaseRole::Guest);
+        let command = scripts::lease(0, "p", 0, &TableVersion::default(), LeaseRole::User);
         redis.ask(&command)
     };
     let reply = lease(&mut redis);

@@ -129,7 +129,7 @@ const OWED_BYTES_MAX: usize = 1 << 20;
 
 /// The end position of each output queue of a slot migration ([`SlotExporter`]) at one point in
 /// time. It tells later whether everything queued until then has been taken.
-pub struct QueueMark(Vec<usize>);
+pub struct QueuePositions(Vec<usize>);
 
 /// The result of one step of a slot migration's source ([`SlotExporter::next`]): commands to send,
 /// nothing yet, or nothing left.
@@ -202,15 +202,15 @@ impl SlotExporter {
 
     /// Returns the current end positions of a slot migration's output queues, or `None` if it has
     /// not scanned all keys yet.
-    pub fn mark(&self) -> Option<QueueMark> {
+    pub fn end_positions(&self) -> Option<QueuePositions> {
         let ends = self.queues.iter().map(|queue| queue.taken_len + queue.queue.len());
-        self.is_swept().then(|| QueueMark(ends.collect()))
+        self.is_swept().then(|| QueuePositions(ends.collect()))
     }
 
-    /// Whether everything that a slot migration had queued when `mark` was created has been taken
-    /// for sending.
-    pub fn has_passed(&self, mark: &QueueMark) -> bool {
-        self.queues.iter().zip(&mark.0).all(|(queue, end)| queue.taken_len >= *end)
+    /// Whether everything that a slot migration had queued before `positions` has been taken for
+    /// sending.
+    pub fn has_passed(&self, positions: &QueuePositions) -> bool {
+        self.queues.iter().zip(&positions.0).all(|(queue, end)| queue.taken_len >= *end)
     }
 
     /// Queues for a slot migration's target those `propagated` commands that modify keys already

@@ -14,5 +14,5 @@ mod target_reads;
 #[cfg(test)]
 mod tests;
 
-pub use export::{ColdBatch, ExportStep, QueueMark, SlotExporter};
+pub use export::{ColdBatch, ExportStep, QueuePositions, SlotExporter};
 pub use import::{ImportPosition, SlotImporter};

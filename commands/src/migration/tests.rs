@@ -171,7 +171,7 @@ fn the_sweep_ends_under_continuous_writes() {
     let hot_key = "{06S}hot";
     assert_eq!(ringfort_resp::slot::slot_of(hot_key.as_bytes()).number(), 0);
     departure.sweep(&source.keyspace, 10);
-    let mut mark = None;
+    let mut positions = None;
     for _ in 0..1000 {
         while departure.backlog_bytes() < BACKLOG_BYTES {
             source.run(&format!("SET {hot_key} {value}"));
@@ -180,9 +180,9 @@ fn the_sweep_ends_under_continuous_writes() {
         }
         assert!(!matches!(departure.next(&source.keyspace, 256), ExportStep::Nothing));
         assert!(departure.backlog_bytes() < 4 * BACKLOG_BYTES);
-        mark = mark.or_else(|| departure.mark());
+        positions = positions.or_else(|| departure.end_positions());
     }
-    assert!(departure.has_passed(&mark.expect("the sweep has ended")));
+    assert!(departure.has_passed(&positions.expect("the sweep has ended")));
 }
 
 /// Regression: a large hash with field TTLs is sent in parts, and keeps its TTLs.

@@ -36,7 +36,7 @@ pub struct Caller {
     pub is_import_source: bool,
     /// Whether the client has sent READONLY, so that a cluster replica serves its reads of the
     /// slots that it replicates.
-    pub reads_copies: bool,
+    pub reads_replicas: bool,
     /// Whether the client has just sent ASKING, so that a cluster node serves its command on a slot
     /// that is being imported.
     pub asking: bool,

@@ -30,7 +30,7 @@ use ringfort_server::holds::{self, Actions};
 use ringfort_server::{Flow, Role, abort_exec, discard_transaction};
 use ringfort_store::Key;
 
-use super::execute::Context;
+use super::execute::CommandContext;
 use super::worker::{Connection, Worker};
 use crate::key_access::KeyAccess;
 use crate::node::{Node, SlotMap};
@@ -40,7 +40,7 @@ use crate::node::{Node, SlotMap};
 pub struct Admitted<'a> {
     pub command: Command<'a>,
     pub handler: KeysHandler,
-    pub context: Context,
+    pub context: CommandContext,
     /// The command's first key, if it has already been hashed.
     pub first: Option<Key<'a>>,
     /// Proof that the command has passed the checks before execution (admission). Private, so that
@@ -73,7 +73,7 @@ impl Permit {
         self,
         command: Command<'a>,
         handler: KeysHandler,
-        context: Context,
+        context: CommandContext,
     ) -> Admitted<'a> {
         Admitted { command, handler, context, first: None, permit: self }
     }
@@ -105,7 +105,7 @@ impl<N: Node> Worker<N> {
         &self,
         command: Command<'a>,
         handler: KeysHandler,
-        context: Context,
+        context: CommandContext,
         first: Option<Key<'a>>,
     ) -> Result<Admitted<'a>, Error> {
         if !self.serves_only_key(&command, first.map(|key| key.slot)) {

@@ -51,7 +51,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn needs_primary(&self, command: &Command, caller: Caller) -> bool {
         let flags = command.spec.flags;
         if flags.contains(Flags::READONLY) {
-            return !caller.reads_copies;
+            return !caller.reads_replicas;
         }
         flags.contains(Flags::WRITE)
             || self

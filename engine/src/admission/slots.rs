@@ -115,7 +115,7 @@ impl<N: Node> Worker<N> {
             let is_published = matches!(spec.handler, Handler::Node(NodeCommand::Spublish));
             let channel = is_published.then(|| slot_of(command.args.at(1)));
             let caller =
-                Caller { reads_copies: caller.reads_copies || channel.is_some(), ..caller };
+                Caller { reads_replicas: caller.reads_replicas || channel.is_some(), ..caller };
             let Some(own) = slot_of_keys(&command)?.or(channel) else { continue };
             if *slot.get_or_insert(own) != own {
                 return Err(Error::CROSS_SLOT);
@@ -190,7 +190,7 @@ impl<N: Node> Worker<N> {
         }
         // A replica serves the channels of its primary.
         let caller = Caller {
-            reads_copies: true,
+            reads_replicas: true,
             is_tls: caller.is_tls,
             is_ipv6: caller.is_ipv6,
             ..Caller::default()

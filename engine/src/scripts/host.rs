@@ -26,7 +26,7 @@ use super::running::RunningScript;
 use super::undo::Undo;
 use crate::admission::{Admission, Permit};
 use crate::conflicts::Progress;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
 use crate::node::Node;
 
@@ -54,7 +54,7 @@ const NON_LOCAL_KEY: Error =
 
 /// The state of a running script, kept across time slices.
 pub struct ScriptState {
-    pub context: Context,
+    pub context: CommandContext,
     /// The user whose permissions apply to the script's commands. `None` if it is unrestricted.
     pub user: Option<Arc<User>>,
     /// One of the script's commands was denied and recorded in ACL LOG.
@@ -254,7 +254,7 @@ impl<N: Node> ScriptHost<'_, N> {
             }
         }
         let keyspace = worker.keyspace();
-        let Context { database, now, .. } = self.progress.context;
+        let CommandContext { database, now, .. } = self.progress.context;
         self.progress.has_timed_keys |= command.spec.name.starts_with("object");
         let mut fingerprints = Vec::new();
         for key in command.keys().map(|name| keyspace.hasher.key(name)) {
@@ -306,7 +306,7 @@ impl<N: Node> ScriptHost<'_, N> {
     fn redirect(&mut self) -> bool {
         let progress = &mut *self.progress;
         if progress.done == Progress::Repeatable && progress.admission.is_none() {
-            let Context { database, caller, .. } = progress.context;
+            let CommandContext { database, caller, .. } = progress.context;
             progress.redirection =
                 self.worker.admit_under(None, *self.script, database, caller).err();
         }
@@ -371,7 +371,7 @@ impl<N: Node> ScriptHost<'_, N> {
         if progress.reads_only && (writes || spec.flags.contains(Flags::MAY_REPLICATE)) {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
-        let Context { database, caller, .. } = progress.context;
+        let CommandContext { database, caller, .. } = progress.context;
         // Once a script has written, it must not be rejected, or it would be left half done.
         if !progress.has_written {
             if progress.out_of_memory && spec.flags.contains(Flags::DENYOOM) {
@@ -460,7 +460,7 @@ impl<N: Node> ScriptHost<'_, N> {
         let args = &command.args;
         let worker = &mut *self.worker;
         let progress = &mut *self.progress;
-        let context = Context { protocol, ..progress.context }.for_script();
+        let context = CommandContext { protocol, ..progress.context }.for_script();
         let mut failed = false;
         match command.spec.handler {
             Handler::Keys(handler) => {

@@ -9,7 +9,7 @@ use super::run::{Ended, finish};
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::admission::Admission;
 use crate::conflicts::Progress;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::node::Node;
 use crate::unit::Unit;
 use crate::worker::{Connection, Worker};
@@ -46,7 +46,7 @@ impl InlineScripts {
         worker: &mut Worker<N>,
         connection: &mut Connection<N>,
         command: &Command,
-        context: Context,
+        context: CommandContext,
     ) -> bool {
         let Handler::Script(which) = command.spec.handler else {
             unreachable!("the command is a script");

@@ -181,7 +181,7 @@ impl<N: Node> Worker<N> {
                 Report::Denied { command, database } => {
                     let Some(user) = &script.user else { continue };
                     let sender = Sender::Client(client);
-                    let context = access::Context::Script;
+                    let context = access::CallSite::Script;
                     // The check is repeated for its entry in ACL LOG. The script has had the error.
                     let _ = server.enforce(sender, user, &command.get(), database, context);
                     script.was_denied = true;

@@ -29,7 +29,7 @@ use super::reports::ReportCounts;
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::client::Client;
 use crate::conflicts::LostAttempts;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::locks::{Locked, all_stripes, any_own_stripe};
 use crate::long_commands::run_in_unit;
 use crate::node::Node;
@@ -86,7 +86,7 @@ impl<N: Node> Worker<N> {
     pub(super) fn count_refused_script(
         &mut self,
         command: &Command,
-        context: Context,
+        context: CommandContext,
         error: &Error,
     ) {
         if context.caller.is_primary {
@@ -494,7 +494,7 @@ async fn answer<N: Node>(
     DeferredCommand { command, protocol }: DeferredCommand,
 ) -> Vec<u8> {
     let progress = &mut run.progress;
-    let context = Context { protocol, ..progress.context }.for_script();
+    let context = CommandContext { protocol, ..progress.context }.for_script();
     let first = unit.client.effects().propagated.len();
     let mut reply = match command.spec.handler {
         Handler::Keys(_) => {
@@ -525,7 +525,7 @@ fn run_session_command<N: Node>(
     client: &Client<N>,
     which: SessionCommand,
     command: &OwnedCommand,
-    context: Context,
+    context: CommandContext,
 ) -> Vec<u8> {
     client.clone().with_session(|worker, index, connection| {
         let session = connection.session_mut();

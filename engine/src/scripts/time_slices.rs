@@ -29,7 +29,7 @@ use super::running::{KillState, RunningScript};
 use super::undo::Undo;
 use crate::admission::Admission;
 use crate::conflicts::Progress;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
 use crate::node::Node;
 use crate::worker::Worker;
@@ -39,7 +39,7 @@ use crate::worker::Worker;
 pub struct Request<'a> {
     pub which: ScriptCommand,
     pub command: Command<'a>,
-    pub context: Context,
+    pub context: CommandContext,
     /// The ACL user whose permissions apply to the script. `None` if it is unrestricted.
     pub user: Option<&'a Arc<User>>,
     /// The admission of the script's transaction, if it is in one.
@@ -177,7 +177,7 @@ impl<N: Node> Worker<N> {
         if self.is_clustered() {
             let mut caller = context.caller;
             // A script whose flags allow writes cannot run on a replica of the slot.
-            caller.reads_copies &=
+            caller.reads_replicas &=
                 reads_only || flags.is_none_or(|flags| flags.contains(FunctionFlags::NO_WRITES));
             self.admit_under(admission.map(Rc::as_ref), *command, context.database, caller)?;
         }

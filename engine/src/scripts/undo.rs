@@ -12,7 +12,7 @@ use ringfort_store::{EntryRef, OwnedEntry, Value};
 
 use super::host::ScriptState;
 use crate::conflicts::Progress;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -121,7 +121,7 @@ impl Undo {
         &mut self,
         worker: &Worker<N>,
         command: &Command,
-        Context { database, now, .. }: Context,
+        CommandContext { database, now, .. }: CommandContext,
     ) -> bool {
         let writes = command.spec.may_write();
         if !writes && self.first_write.is_none() {

@@ -16,7 +16,7 @@ use super::budget::LARGE_BYTES;
 use super::read_set::ReadSet;
 use super::reads::{Read, Reads};
 use crate::admission::Admitted;
-use crate::execute::{Attempted, Context};
+use crate::execute::{Attempted, CommandContext};
 use crate::node::Node;
 use crate::scripts::Reports;
 use crate::worker::Worker;
@@ -188,13 +188,17 @@ fn note_loaded_keys(keyspace: &mut Keyspace, command: &Command, loaded: &[Loaded
 
 impl<N: Node> Worker<N> {
     /// Loads the values that a key command needs. Its keys must be locked.
-    pub fn load_for(&mut self, command: &Command, context: Context) -> Result<(), NotLoaded> {
+    pub fn load_for(
+        &mut self,
+        command: &Command,
+        context: CommandContext,
+    ) -> Result<(), NotLoaded> {
         let reads = self.tier().map(|tier| tier.reads.clone());
         load_for(reads.as_ref(), &mut context.keys(self.keyspace_mut(), None), command)
     }
 
     /// Whether a key command, whose keys are locked, needs a value that is in the tier.
-    pub(crate) fn needs_cold_value(&mut self, command: &Command, context: Context) -> bool {
+    pub(crate) fn needs_cold_value(&mut self, command: &Command, context: CommandContext) -> bool {
         self.tier().is_some()
             && !cold::needed_by(&mut context.keys(self.keyspace_mut(), None), command).is_empty()
     }
@@ -253,7 +257,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Returns the values of a read to their records, unless they are worth keeping.
-    pub(crate) fn release_loaded(&mut self, loaded: LoadedValues, context: &Context) {
+    pub(crate) fn release_loaded(&mut self, loaded: LoadedValues, context: &CommandContext) {
         for value in loaded.0 {
             self.settle(value, context.caller);
         }
@@ -267,7 +271,7 @@ impl<N: Node> Worker<N> {
     fn install_for(
         &mut self,
         command: &Command,
-        context: &Context,
+        context: &CommandContext,
         find: impl Fn(&mut Keyspace) -> Vec<ColdValue>,
     ) -> Result<Vec<Loaded>, NotLoaded> {
         let values = find(self.keyspace_mut());
@@ -280,7 +284,7 @@ impl<N: Node> Worker<N> {
         install_all(&reads, self.keyspace_mut(), &limit, values, find)
     }
 
-    fn load_limit(&self, command: &Command, context: &Context) -> LoadLimit {
+    fn load_limit(&self, command: &Command, context: &CommandContext) -> LoadLimit {
         if context.caller.is_primary {
             return LoadLimit::None;
         }
@@ -307,7 +311,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn fail_unloaded(
         &mut self,
         command: &Command,
-        context: &Context,
+        context: &CommandContext,
         error: &Error,
         out: &mut Vec<u8>,
         mut reports: Option<&mut Reports>,

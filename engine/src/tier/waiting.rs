@@ -13,7 +13,7 @@ use ringfort_server::{ConnectionId, Flow, Held, Scheduler, Wait};
 
 use super::budget::{LARGE_BYTES, ReadBudget};
 use super::read_set::ReadSet;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -117,7 +117,7 @@ impl<N: Node> Worker<N> {
         &mut self,
         index: ConnectionId,
         commands: impl Iterator<Item = Command<'c>> + Clone,
-        context: Context,
+        context: CommandContext,
     ) -> Result<Option<Flow>, Error> {
         if self.tier().is_none() {
             return Ok(None);
@@ -139,7 +139,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Returns the reads that the first commands in `input` will need.
-    pub fn read_ahead(&mut self, input: &[u8], context: Context) -> ReadSet {
+    pub fn read_ahead(&mut self, input: &[u8], context: CommandContext) -> ReadSet {
         let input = &input[..input.len().min(AHEAD_INPUT_BYTES_MAX)];
         let mut batch = Batch::default();
         // An error is reported when the connection reaches that command.
@@ -153,7 +153,7 @@ impl<N: Node> Worker<N> {
     fn reads_for<'c>(
         &mut self,
         commands: impl Iterator<Item = Command<'c>>,
-        mut context: Context,
+        mut context: CommandContext,
         bytes_max: usize,
     ) -> ReadSet {
         let mut reads = ReadSet::new(&self.own_tier().reads);

@@ -24,7 +24,7 @@ use super::Contents;
 use crate::admission::{Admission, Permit};
 use crate::client::Client;
 use crate::conflicts::{LostAttempts, Progress};
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
 use crate::locks::{TaskGuard, stripes_of_keys};
 use crate::node::Node;
@@ -378,7 +378,7 @@ impl Execution {
             connection.reply().array(self.queue.len());
         }
         while self.next < self.queue.len() {
-            let context = Context {
+            let context = CommandContext {
                 now: self.now,
                 client: self.client,
                 must_run: true,
@@ -413,7 +413,7 @@ impl Execution {
         worker: &mut Worker<N>,
         index: ConnectionId,
         connection: &mut Connection<N>,
-        context: Context,
+        context: CommandContext,
     ) -> bool {
         let command = self.queue[self.next].get();
         self.next += 1;
@@ -469,12 +469,18 @@ impl Execution {
         worker: &mut Worker<N>,
         connection: &Connection<N>,
         command: Command,
-        context: Context,
+        context: CommandContext,
     ) -> Result<Permit, Error> {
-        let Context { database, caller, .. } = context;
+        let CommandContext { database, caller, .. } = context;
         if let Some(user) = &self.user {
             let sender = Sender::Here(connection);
-            worker.server_mut().enforce(sender, user, &command, database, access::Context::Exec)?;
+            worker.server_mut().enforce(
+                sender,
+                user,
+                &command,
+                database,
+                access::CallSite::Exec,
+            )?;
         }
         match (self.permit, command.spec.handler) {
             (Some(permit), _) => Ok(permit),
@@ -492,7 +498,12 @@ impl Execution {
     }
 
     /// Adds the reply of a command that the task has run.
-    pub fn add_reply<N: Node>(&mut self, worker: &mut Worker<N>, context: Context, reply: Vec<u8>) {
+    pub fn add_reply<N: Node>(
+        &mut self,
+        worker: &mut Worker<N>,
+        context: CommandContext,
+        reply: Vec<u8>,
+    ) {
         match self.room_bytes {
             Some(room) if reply.len() <= room => self.keep_reply(worker, reply),
             _ => self.discard_reply(worker, context),
@@ -510,7 +521,7 @@ impl Execution {
     }
 
     #[cold]
-    fn discard_reply<N: Node>(&mut self, worker: &mut Worker<N>, context: Context) {
+    fn discard_reply<N: Node>(&mut self, worker: &mut Worker<N>, context: CommandContext) {
         if self.room_bytes.take().is_some() {
             self.parts.clear();
             worker.close_on_output_limit(context);

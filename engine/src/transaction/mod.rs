@@ -25,7 +25,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::client::Client;
 use crate::conflicts::Progress;
-use crate::execute::Context;
+use crate::execute::CommandContext;
 use crate::locks::{TaskGuard, all_stripes, any_own_stripe, lock_all, stripes_of_keys};
 use crate::node::Node;
 use crate::unit::{Locks, Unit};
@@ -435,7 +435,7 @@ async fn run_in_task<N: Node>(
     let client = unit.client.clone();
     let answer = match command.spec.handler {
         Handler::Keys(_) => {
-            let context = Context { must_run: true, ..client.context() };
+            let context = CommandContext { must_run: true, ..client.context() };
             long_commands::run_in_unit(&mut unit, command.get(), context, None).await
         }
         Handler::Script(which) => {

@@ -68,7 +68,7 @@ pub enum PeerKind {
     Nodes,
 }
 
-pub struct Context {
+pub struct TlsContext {
     pub options: TlsOptions,
     /// The metadata of the TLS certificate and key files from just before they were read, for
     /// detecting changes.
@@ -122,9 +122,9 @@ impl TlsOptions {
     }
 }
 
-impl Context {
+impl TlsContext {
     /// Reads the certificates and keys, and builds a context. Blocks on the file system.
-    pub fn load(options: TlsOptions) -> Result<Context, LoadError> {
+    pub fn load(options: TlsOptions) -> Result<TlsContext, LoadError> {
         let stamps = options.stamps();
         let authorities = options.authorities()?;
         let authority = authorities.iter().map(Certificate::expiry).min();
@@ -142,7 +142,7 @@ impl Context {
             for_clients.ticketer = Arc::new(tickets.map_err(|error| LoadError(error.to_string()))?);
             for_clients.send_tls13_tickets = 1;
         }
-        Ok(Context {
+        Ok(TlsContext {
             for_clients: Arc::new(for_clients),
             for_nodes: Arc::new(common.server(&identity, ClientAuth::Required)),
             outgoing: Arc::new(common.client(Some(client_identity.unwrap_or(identity)))),
@@ -186,7 +186,7 @@ impl ClientContext {
         Ok(ClientContext(Arc::new(common.client(identity))))
     }
 
-    /// Starts a handshake with `host`, like [`Context::connect`].
+    /// Starts a handshake with `host`, like [`TlsContext::connect`].
     pub fn connect(&self, host: &str) -> Result<Handshake, TlsError> {
         connect(&self.0, host)
     }

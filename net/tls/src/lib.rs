@@ -1,6 +1,6 @@
 //! TLS 1.2 and 1.3 on rustls, configured like Redis.
 //!
-//! [`TlsOptions`] name the files from which a [`Context`] is loaded. A context starts a
+//! [`TlsOptions`] name the files from which a [`TlsContext`] is loaded. A context starts a
 //! [`Handshake`] for each connection. That results in a [`Cipher`], which encrypts and decrypts
 //! records. rustls and AWS-LC provide all cryptography.
 //!
@@ -28,7 +28,9 @@ mod trust;
 
 pub use certificate::{Certificate, Expiry};
 pub use cipher::{Cipher, Decrypted, InputEnd};
-pub use context::{ClientAuth, ClientContext, Context, Expiries, Identity, PeerKind, TlsOptions};
+pub use context::{
+    ClientAuth, ClientContext, Expiries, Identity, PeerKind, TlsContext, TlsOptions,
+};
 pub use error::TlsError;
 pub use files::{FileStamps, LoadError};
 pub use handshake::{Established, Handshake, HandshakeProgress};

@@ -13,7 +13,7 @@ use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::private_key;
-use crate::{Context, Established, HandshakeProgress, Identity, PeerKind, TlsError, TlsOptions};
+use crate::{Established, HandshakeProgress, Identity, PeerKind, TlsContext, TlsError, TlsOptions};
 
 /// A temporary directory of `NAME.crt` and `NAME.key` files. It is deleted on drop.
 pub struct CertificateDirectory(PathBuf);
@@ -132,8 +132,8 @@ impl CertificateDirectory {
         }
     }
 
-    pub fn context(&self, name: &str) -> Context {
-        Context::load(self.options(name)).unwrap()
+    pub fn context(&self, name: &str) -> TlsContext {
+        TlsContext::load(self.options(name)).unwrap()
     }
 }
 
@@ -145,7 +145,7 @@ impl Drop for CertificateDirectory {
 
 /// Makes `context` present the DER certificates `chain` and sign with the PEM `key`, even if they
 /// are malformed or do not match.
-pub fn present(context: &mut Context, chain: &[Vec<u8>], key: &str) {
+pub fn present(context: &mut TlsContext, chain: &[Vec<u8>], key: &str) {
     let key = any_supported_type(&private_key::parse(key, None).unwrap()).unwrap();
     let chain = chain.iter().map(|der| der.clone().into()).collect();
     let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
@@ -155,7 +155,7 @@ pub fn present(context: &mut Context, chain: &[Vec<u8>], key: &str) {
 
 /// Creates a stock rustls client on `socket`, which shares no record layer code with this crate. It
 /// performs the handshake on first use.
-pub fn client<S: Read + Write>(context: &Context, socket: S) -> ClientStream<S> {
+pub fn client<S: Read + Write>(context: &TlsContext, socket: S) -> ClientStream<S> {
     let name = "localhost".try_into().unwrap();
     ClientStream::new(
         rustls::ClientConnection::new(context.outgoing.clone(), name).unwrap(),
@@ -202,8 +202,8 @@ impl Write for Wire {
 /// Performs a handshake in memory. Returns the client's and the server's result, or the first error
 /// that either side reports.
 pub fn perform_handshake(
-    client: &Context,
-    server: &Context,
+    client: &TlsContext,
+    server: &TlsContext,
     callers: PeerKind,
 ) -> Result<[Established; 2], TlsError> {
     let mut client = client.connect("localhost")?;

@@ -12,7 +12,7 @@ use ringfort_commands::table::{Command, Handler, OwnedCommand, SessionCommand, l
 use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_engine::cold::{ReadSet, wait_for_room};
 use ringfort_engine::locks::{lock, lock_all};
-use ringfort_engine::{Context as CommandContext, Prepared};
+use ringfort_engine::{CommandContext, Prepared};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::{Batch, Limits, Parser};

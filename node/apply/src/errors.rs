@@ -21,7 +21,7 @@ use ringfort_commands::handlers::dry_run::{DryRun, has_options_or_payload, is_un
 use ringfort_commands::table::{Command, Flags, Handler, Spec};
 use ringfort_config::PropagationError;
 use ringfort_core::propagation::doubts::Doubts;
-use ringfort_engine::Context as CommandContext;
+use ringfort_engine::CommandContext;
 use ringfort_process::temporary_files;
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::log_text;

@@ -10,7 +10,7 @@
 use ringfort_commands::table::{Command, Flags};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
-use ringfort_engine::Context as CommandContext;
+use ringfort_engine::CommandContext;
 
 use crate::Context;
 use crate::history::History;

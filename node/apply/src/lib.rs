@@ -26,7 +26,7 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::{Command, OwnedCommand};
 use ringfort_config::Config;
 use ringfort_engine::cold::ReadSet;
-use ringfort_engine::{Context as CommandContext, KeyAccess, Prepared};
+use ringfort_engine::{CommandContext, KeyAccess, Prepared};
 use ringfort_resp::Batch;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;

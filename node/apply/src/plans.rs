@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_commands::table::Command;
 use ringfort_config::PropagationError;
 use ringfort_core::keyspace::guards::ParkedRef;
-use ringfort_engine::Context as CommandContext;
+use ringfort_engine::CommandContext;
 use ringfort_engine::locks::TaskGuard;
 use ringfort_replication::apply::{Plan, Planner};
 use ringfort_resp::{Batch, Limits, Parser};
@@ -44,7 +44,7 @@ pub fn is_order_free(cx: &impl Context) -> bool {
 pub fn new_planner(cx: &impl Context, database: usize) -> Planner {
     let helpers = helpers(cx).count();
     let planner = Planner::new(helpers, database, cx.settings().databases);
-    if helpers < HELPERS_MAX { planner.with_own_share() } else { planner }
+    if helpers < HELPERS_MAX { planner.with_own_partition() } else { planner }
 }
 
 /// Returns the workers that apply this worker's plans, in the order of their partitions.
@@ -67,10 +67,10 @@ pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard
         // this iteration ends, after this worker's own partition, so wake them first.
         let cx = &mut *cx.borrow_mut();
         helpers(cx).for_each(|id| cx.waker_of(id).wake());
-        if !plan.has_own_share {
+        if !plan.has_own_partition {
             return None;
         }
-        let own_partition = plan.shares.len() - 1;
+        let own_partition = plan.partitions.len() - 1;
         apply_partition(cx, &plan, own_partition, &parked_ref, now)
     };
     let their_plan = Arc::clone(&plan);
@@ -102,8 +102,8 @@ fn apply_partition(
     let mut prepared = Vec::new();
     let mut reply = Vec::new();
     adopt_dialect(cx);
-    cx.inside(&parked_ref.filter(|stripe| plan.share_of(stripe) == partition), |cx| {
-        for run in &plan.shares[partition] {
+    cx.inside(&parked_ref.filter(|stripe| plan.partition_of(stripe) == partition), |cx| {
+        for run in &plan.partitions[partition] {
             let context = CommandContext::of_node(run.database, now);
             let mut rest = &run.commands[..];
             while !rest.is_empty() {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ringfort_server::listeners::Listen;
-use ringfort_tls::{ClientAuth, Context, Identity, LoadError, TlsOptions};
+use ringfort_tls::{ClientAuth, Identity, LoadError, TlsContext, TlsOptions};
 
 use super::{Config, Secret, Text, TlsAuthClients};
 
@@ -29,7 +29,7 @@ impl Config {
 
     /// Builds the TLS context from the `tls-` directives, reading the certificate and key files
     /// with blocking I/O. Returns `None` if no directive enables TLS.
-    pub fn load_tls(&self) -> Result<Option<Context>, LoadError> {
+    pub fn load_tls(&self) -> Result<Option<TlsContext>, LoadError> {
         let tls = &self.tls;
         let connects = tls.tls_replication || tls.tls_cluster;
         if tls.tls_port == 0 && !connects {
@@ -42,7 +42,7 @@ impl Config {
             let text = "tls-cluster, tls-replication and tls-auth-clients need tls-ca-cert-file or tls-ca-cert-dir";
             return Err(LoadError(text.to_owned()));
         }
-        Context::load(options).map(Some)
+        TlsContext::load(options).map(Some)
     }
 
     fn tls_options(&self) -> Result<TlsOptions, LoadError> {

@@ -262,7 +262,7 @@ impl ringfort_engine::SlotMap for SlotMap {
         // A replica also has the keys that its primary has imported so far.
         let has_copy = self.copied.contains(slot) || caller.asking && self.coming.contains(slot);
         if self.own.contains(slot)
-            || caller.reads_copies && !writes && has_copy
+            || caller.reads_replicas && !writes && has_copy
             || caller.asking && self.is_primary && self.is_open(slot)
         {
             return None;

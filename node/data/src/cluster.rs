@@ -18,7 +18,7 @@ use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::scan;
 use ringfort_core::tracking::parts_of;
 use ringfort_engine::locks::{lock, lock_all, write_with, writes_settled};
-use ringfort_engine::{Context, Permit};
+use ringfort_engine::{CommandContext, Permit};
 use ringfort_links::publish::replicate_set_slot;
 use ringfort_links::synchronous::driver::step;
 use ringfort_links::synchronous::slots;
@@ -240,7 +240,7 @@ pub fn delete(worker: &mut Worker, database: usize, keys: &[impl AsRef<[u8]>]) {
     keys.iter().for_each(|key| args.push(key.as_ref()));
     let spec = table::lookup(b"del").expect("DEL is in the command table");
     let Handler::Keys(handler) = spec.handler else { unreachable!("DEL is a key command") };
-    let context = Context::of_node(database, worker.server().now().wall_ms);
+    let context = CommandContext::of_node(database, worker.server().now().wall_ms);
     let command = Command { spec, args: args.args() };
     worker.run_admitted(&Permit::OF_NODE.admit(command, handler, context), &mut Vec::new());
 }

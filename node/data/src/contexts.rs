@@ -12,7 +12,7 @@ use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_engine::locks::TaskGuard;
 use ringfort_engine::scripts::Functions;
-use ringfort_engine::{Context, Prepared};
+use ringfort_engine::{CommandContext, Prepared};
 use ringfort_links::synchronous::commit;
 use ringfort_links::{Replication, ack, full_sync, link, publish};
 use ringfort_migration::Migrations;
@@ -94,7 +94,7 @@ impl ringfort_apply::Host<DataNode> for Worker {
     #[inline]
     fn apply_command(
         &mut self,
-        context: Context,
+        context: CommandContext,
         command: Command,
         prepared: &Prepared,
         reply: &mut Vec<u8>,
@@ -102,15 +102,23 @@ impl ringfort_apply::Host<DataNode> for Worker {
         Worker::apply_command(self, context, command, prepared, reply);
     }
 
-    fn try_load(&mut self, context: Context, command: &Command) -> bool {
+    fn try_load(&mut self, context: CommandContext, command: &Command) -> bool {
         self.load_for(command, context).is_ok()
     }
 
-    fn read_ahead(&mut self, input: &[u8], context: Context) -> ringfort_engine::cold::ReadSet {
+    fn read_ahead(
+        &mut self,
+        input: &[u8],
+        context: CommandContext,
+    ) -> ringfort_engine::cold::ReadSet {
         Worker::read_ahead(self, input, context)
     }
 
-    async fn apply_unit(worker: &WorkerHandle, context: Context, commands: Vec<OwnedCommand>) {
+    async fn apply_unit(
+        worker: &WorkerHandle,
+        context: CommandContext,
+        commands: Vec<OwnedCommand>,
+    ) {
         // Boxed, because DEBUG LOADAOF is among the commands that it can run.
         Box::pin(ringfort_engine::apply_unit(worker, context, commands)).await;
     }

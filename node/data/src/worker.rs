@@ -13,7 +13,7 @@ use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::KeyAccess;
 
-use ringfort_engine::{Context, Ledger, Prepared, SlotMap};
+use ringfort_engine::{CommandContext, Ledger, Prepared, SlotMap};
 use ringfort_links::synchronous::gate;
 use ringfort_links::{
     PrimaryLink, ReplicaSession, Replication, barrier, buffer_limits, link, publish, requests,
@@ -303,7 +303,7 @@ impl ringfort_engine::Node for DataNode {
     fn on_primary_key_error(
         worker: &mut Worker,
         command: &Command,
-        context: &Context,
+        context: &CommandContext,
         error: &Error,
     ) {
         note_primary_key_error(worker, command, context, error);

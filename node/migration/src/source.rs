@@ -13,7 +13,7 @@ use ringfort_cluster::handover::{Handover, Signals, Step};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_commands::migration::{ColdBatch, ExportStep, QueueMark, SlotExporter};
+use ringfort_commands::migration::{ColdBatch, ExportStep, QueuePositions, SlotExporter};
 use ringfort_control::Control;
 use ringfort_core::keyspace::guards::StripeGuard;
 use ringfort_engine::background::{self, BackgroundWork};
@@ -427,7 +427,7 @@ impl Destination {
 fn next_export_part(
     cx: &mut impl Context,
     name: NodeId,
-    catch_up_to: &mut Option<QueueMark>,
+    catch_up_to: &mut Option<QueuePositions>,
 ) -> Result<(ExportStep, bool), ExportError> {
     // Report this iteration's changes to the exporter before reading from it.
     cx.publish_propagated();
@@ -436,7 +436,7 @@ fn next_export_part(
     let holds_writes = outgoing.holds_writes;
     let mut exporter = export.exporter(cx.id());
     if catch_up_to.is_none() {
-        *catch_up_to = exporter.mark();
+        *catch_up_to = exporter.end_positions();
     }
     let was_behind = is_export_behind(cx, &exporter);
     let locked = StripeGuard::new(cx);

@@ -11,14 +11,14 @@ use ringfort_resp::log_text;
 use ringfort_server::Certificates;
 use ringfort_server::listeners::{self, CannotListen, Listeners, PLAIN, TLS};
 use ringfort_server::os_error_text;
-use ringfort_tls::{Context, LoadError};
+use ringfort_tls::{LoadError, TlsContext};
 use rustix::fs::{Access, access};
 
 use super::{Listening, failed_listening};
 
 /// Validates the directives for listeners and loads the TLS files, without opening a socket.
 /// Startup and `ringfort check` both call this.
-pub fn validate_listeners(config: &Config) -> Result<Option<Context>, String> {
+pub fn validate_listeners(config: &Config) -> Result<Option<TlsContext>, String> {
     let tls_failed = |error: LoadError| format!("Failed to configure TLS. {error}");
     let context = config.load_tls().map_err(tls_failed)?;
     let (plain, tls) = (config.network.listen(), config.listen_for_tls());

@@ -10,7 +10,7 @@ use ringfort_server::facts::{self, Fact, Version};
 use ringfort_server::listeners::{self, CannotListen};
 use ringfort_server::tasks::{blocking, blocking_io, on_all_workers, on_worker};
 use ringfort_server::{Client, Role, access};
-use ringfort_tls::Context;
+use ringfort_tls::TlsContext;
 
 /// A role whose configuration can change at runtime.
 ///
@@ -175,7 +175,7 @@ async fn load_tls<R: Role>(
     client: &Client<R>,
     config: &Config,
     argument: &[u8],
-) -> Result<Option<Context>, Error> {
+) -> Result<Option<TlsContext>, Error> {
     let config = config.clone();
     let loaded =
         blocking_io(&client.worker, move || config.load_tls().map_err(std::io::Error::other));

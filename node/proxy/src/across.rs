@@ -11,7 +11,7 @@ use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 use ringfort_routing::compute::Copies;
 use ringfort_routing::per_key;
 use ringfort_routing::support::{self, Support};
-use ringfort_server::access::{Context, Sender};
+use ringfort_server::access::{CallSite, Sender};
 use ringfort_server::calls::{Answer, Calls};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::tasks::{blocking, sleep_ms};
@@ -72,7 +72,7 @@ impl Proxy {
     /// wait for its reply.
     pub(super) fn run_across(&mut self, command: OwnedCommand, kind: UpstreamKind, origin: Origin) {
         let is_computed = support::of(command.spec) == Support::Computed;
-        let kind = UpstreamKind { reads_copies: kind.reads_copies && is_computed, ..kind };
+        let kind = UpstreamKind { reads_replicas: kind.reads_replicas && is_computed, ..kind };
         let worker = self.server.handle();
         let began_us = self.server.now().mono_us;
         let task = Task { worker, command, kind, origin, began_us };
@@ -287,7 +287,7 @@ impl Task {
                 &user,
                 &self.command.get(),
                 database,
-                Context::TopLevel,
+                CallSite::TopLevel,
             )?;
         }
         Ok((index, generation))

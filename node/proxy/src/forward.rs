@@ -80,7 +80,7 @@ impl Proxy {
     ) -> Flow {
         let is_read = Self::only_reads(command.spec);
         let extra = extra_of(command);
-        let Some(node) = self.node_of(place, is_read && may_read_copies(connection)) else {
+        let Some(node) = self.node_of(place, is_read && may_read_replicas(connection)) else {
             let waiting = PendingCommand {
                 is_read,
                 is_write: writes(command),
@@ -201,7 +201,7 @@ impl Proxy {
             node,
             protocol: connection.session().protocol,
             database: connection.session().database as u16,
-            reads_copies: is_read && self.reads_copies() && may_read_copies(connection),
+            reads_replicas: is_read && self.reads_replicas() && may_read_replicas(connection),
             number: match self.shared.backends.connections {
                 1 => 0,
                 several => (connection.index().number() % several) as u8,
@@ -228,7 +228,7 @@ impl Proxy {
         command: Vec<u8>,
         waiting: PendingCommand,
     ) {
-        let Some(node) = self.node_of(place, kind.reads_copies) else {
+        let Some(node) = self.node_of(place, kind.reads_replicas) else {
             return self.retry_unroutable(kind, command, waiting, place);
         };
         let upstream = self.shared_upstream(UpstreamKind { node, ..kind });
@@ -377,7 +377,7 @@ pub fn extra_of(command: &Command) -> Extra {
 
 /// A tracking client's invalidations come from the primary, and a replica may be behind those.
 #[inline]
-fn may_read_copies(connection: &Connection) -> bool {
+fn may_read_replicas(connection: &Connection) -> bool {
     connection.session().caller.tracker.is_none()
 }
 

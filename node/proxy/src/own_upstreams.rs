@@ -22,7 +22,7 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_resp::{Protocol, Reply, Value};
-use ringfort_server::access::{Context, Sender};
+use ringfort_server::access::{CallSite, Sender};
 use ringfort_server::conditions::until;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::{sleep_ms, tasks_on_all_workers};
@@ -276,7 +276,7 @@ impl Proxy {
             let sender = Sender::Client(client.id());
             let database = client.session().database;
             if let Err(error) =
-                self.server.enforce(sender, &user, &command.get(), database, Context::TopLevel)
+                self.server.enforce(sender, &user, &command.get(), database, CallSite::TopLevel)
             {
                 self.fail_wait(waiting, &error);
             }

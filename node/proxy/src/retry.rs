@@ -176,7 +176,7 @@ impl Proxy {
     ) {
         self.hold_client(waiting.origin);
         let due_us = self.server.now().mono_us + wait_us;
-        let kind = UpstreamKind { reads_copies: false, ..kind };
+        let kind = UpstreamKind { reads_replicas: false, ..kind };
         self.again.push(PendingRetry { due_us, kind, command, waiting, to, reason });
     }
 

@@ -82,7 +82,7 @@ impl Proxy {
             }
             known.insert(id);
             // The only node's own cache is exact, also if a transaction aborts or flushes it.
-            if self.places.nodes().len() == 1 && !self.reads_copies() {
+            if self.places.nodes().len() == 1 && !self.reads_replicas() {
                 return;
             } else if body.is_some() {
                 return lock(&self.shared.scripts).add(id, text);
@@ -135,9 +135,9 @@ pub async fn run(client: &Client, command: &OwnedCommand) -> Result<Vec<u8>, Err
         return scatter_gather::run(client, NodeCommand::Script, command).await;
     }
     // Other proxies send scripts to replicas too, without having a copy.
-    let reads_copies = client.worker.borrow().reads_copies();
+    let reads_replicas = client.worker.borrow().reads_replicas();
     let nodes =
-        if reads_copies { primaries_and_replicas(client).await } else { primaries(client) }?;
+        if reads_replicas { primaries_and_replicas(client).await } else { primaries(client) }?;
     let words: Vec<&[u8]> = command.args.args().iter().collect();
     let answers = ask_each(client, &nodes, &words).await;
     let whole = match name {

@@ -89,7 +89,7 @@ impl Proxy {
         self.place_feeds();
     }
 
-    pub(super) fn reads_copies(&self) -> bool {
+    pub(super) fn reads_replicas(&self) -> bool {
         self.shared.backends.reads != Reads::Primary && self.places.has_slots()
     }
 }

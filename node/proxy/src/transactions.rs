@@ -8,7 +8,7 @@ use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, Sess
 use ringfort_resp::args::Args;
 use ringfort_resp::encode::write_command;
 use ringfort_resp::error::Error;
-use ringfort_server::access::Context;
+use ringfort_server::access::CallSite;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::session::{ReplyMode, Transaction};
 use ringfort_server::{Flow, Role, Wait};
@@ -110,7 +110,7 @@ impl Proxy {
         // Permissions may have changed since the commands were queued. The proxy cannot insert its
         // own error into the node's reply, so it aborts the whole transaction.
         let allowed = transaction.queued.iter().try_for_each(|queued| {
-            self.server.enforce_permissions(connection, &queued.get(), Context::Exec)
+            self.server.enforce_permissions(connection, &queued.get(), CallSite::Exec)
         });
         let place = match allowed.and_then(|()| self.partition_of_transaction(&transaction)) {
             Ok(place) => place,

@@ -28,7 +28,7 @@ pub struct UpstreamKind {
     pub protocol: Protocol,
     pub database: u16,
     /// Whether the connection uses READONLY, so that a replica serves its reads.
-    pub reads_copies: bool,
+    pub reads_replicas: bool,
     /// Distinguishes the proxy's parallel connections to one backend node that otherwise have the
     /// same settings.
     pub number: u8,
@@ -469,7 +469,7 @@ mod tests {
             node: 0,
             protocol: Protocol::Resp2,
             database: 0,
-            reads_copies: false,
+            reads_replicas: false,
             number: 0,
         };
         Upstream::new(kind)

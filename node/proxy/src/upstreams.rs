@@ -275,7 +275,7 @@ impl Proxy {
         if kind.database > 0 {
             commands.push(vec![b"SELECT", database.as_bytes()]);
         }
-        if kind.reads_copies {
+        if kind.reads_replicas {
             commands.push(vec![b"READONLY"]);
         }
         if let Some(name) = &self.shared.connection_name {

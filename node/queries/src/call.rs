@@ -178,7 +178,7 @@ impl<'a, R: Role> Call<'a, R> {
             return Ok(None);
         }
         let executor = executor(&self.client.worker);
-        let mut acquired = pin!(executor.turn(Work::Query));
+        let mut acquired = pin!(executor.permit(Work::Query));
         while !self.budget.is_over() {
             if let Some(turn) = self.wait_briefly(&mut acquired).await {
                 return Ok(Some(turn));

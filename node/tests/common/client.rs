@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use ringfort_tls::Context;
+use ringfort_tls::TlsContext;
 use ringfort_tls::testing::{self, ClientStream};
 
 use super::reply::{Reply, Source, decode};
@@ -45,7 +45,7 @@ impl Client {
     }
 
     /// Wraps the connection in TLS. The handshake happens with the first command.
-    pub fn with_tls(self, context: &Context) -> Client {
+    pub fn with_tls(self, context: &TlsContext) -> Client {
         let Stream::Tcp(stream) = self.stream else { panic!("not plain TCP") };
         Client { stream: Stream::Tls(Box::new(testing::client(context, stream))), ..self }
     }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfort_tls::Context;
+use ringfort_tls::TlsContext;
 use ringfort_tls::testing::CertificateDirectory;
 
 use super::client::Client;
@@ -111,7 +111,7 @@ pub struct Start {
     directory: Option<Arc<TemporaryDirectory>>,
     ip: Ipv4Addr,
     /// The test client's TLS context, if the server listens with TLS.
-    tls: Option<Arc<Context>>,
+    tls: Option<Arc<TlsContext>>,
 }
 
 impl Start {

@@ -2,7 +2,7 @@
 
 mod atomic_transactions;
 mod conflicts;
-mod guests;
+mod key_locks;
 mod long_reads;
 mod messages;
 mod node_locks;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use ringfort_tls::Context;
+use ringfort_tls::TlsContext;
 use ringfort_tls::testing::{self, AUTHORITY, CertificateDirectory, CertificateSpec, USUAL};
 
 use crate::background::BackgroundTask;
@@ -162,7 +162,7 @@ fn connect(setup: &Setup, program: &Program, is_rsa: bool) -> Measurement {
 }
 
 /// Connects to `port` with a full TLS handshake, checks that PING is answered, and disconnects.
-fn ping_once(context: &Context, port: u16) -> std::io::Result<()> {
+fn ping_once(context: &TlsContext, port: u16) -> std::io::Result<()> {
     let socket = Client::open(port)?;
     // Close with a reset. Sockets in TIME_WAIT would exhaust the local ports within seconds.
     rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;

@@ -15,7 +15,7 @@ use crate::sampler::read_memory;
 const FRAMES_MAX: usize = 128;
 /// The number of ELF symbols that the CPU profiler indexes before it yields the CPU, which a worker
 /// may be waiting for.
-const SYMBOLS_PER_TURN: usize = 256;
+const SYMBOLS_PER_YIELD: usize = 256;
 
 pub struct Images {
     images: Vec<Image>,
@@ -99,7 +99,7 @@ impl Image {
                 let function = (symbol.size() as u32, symbol.index().0 as u32);
                 self.functions.insert(symbol.address().wrapping_add(bias), function);
             }
-            if at % SYMBOLS_PER_TURN == 0 {
+            if at % SYMBOLS_PER_YIELD == 0 {
                 std::thread::yield_now();
             }
         }

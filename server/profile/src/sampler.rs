@@ -22,7 +22,7 @@ const STACK_BYTES: usize = 128 << 10;
 const SLOTS_PER_THREAD: usize = 8;
 
 static SLOTS: [Mutex<Option<Slot>>; 512] = [const { Mutex::new(None) }; 512];
-static TURN: Mutex<()> = Mutex::new(());
+static SAMPLER_LOCK: Mutex<()> = Mutex::new(());
 
 struct Slot {
     /// The profiler sample that awaits collection, if any, and the number of stack bytes copied for
@@ -61,7 +61,7 @@ impl Thread {
 pub struct Sampler {
     timers: Vec<libc::timer_t>,
     slots: &'static [Mutex<Option<Slot>>],
-    _turn: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
 }
 
 impl Sampler {
@@ -69,13 +69,13 @@ impl Sampler {
         if !machine::IS_KNOWN {
             return Err(io::Error::other("stack unwinding is not supported on this architecture"));
         }
-        read_memory(ptr::from_ref(&TURN) as u64, &mut [0])
+        read_memory(ptr::from_ref(&SAMPLER_LOCK) as u64, &mut [0])
             .map_err(|error| io::Error::other(format!("process_vm_readv: {error}")))?;
         let busy =
             |_| io::Error::new(io::ErrorKind::ResourceBusy, "another profile is in progress");
         let slots = &SLOTS[..SLOTS.len().min(threads.len() * SLOTS_PER_THREAD)];
         let mut sampler =
-            Sampler { _turn: TURN.try_lock().map_err(busy)?, timers: Vec::new(), slots };
+            Sampler { _guard: SAMPLER_LOCK.try_lock().map_err(busy)?, timers: Vec::new(), slots };
         for slot in slots {
             *lock(slot) = Some(Slot { sample: None, stack: MmapMut::map_anon(STACK_BYTES)? });
         }

@@ -9,7 +9,7 @@ use crate::connection::state::Connection;
 use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::state::settings::UserField;
-use crate::stats::acl_log::{Context, Denied, Refusal};
+use crate::stats::acl_log::{CallSite, Denied, Refusal};
 
 impl<R: Role> Server<R> {
     /// Authenticates a connection as the enabled ACL user named in its TLS certificate. If there is
@@ -28,7 +28,7 @@ impl<R: Role> Server<R> {
             connection.session_mut().authenticated = true;
         } else if let Some(name) = names.first() {
             let denied = Denied::Certificate;
-            let context = Context::TopLevel;
+            let context = CallSite::TopLevel;
             let refusal = Refusal { denied, context, object: b"", user: name.as_bytes() };
             self.note_refusal(Sender::Here(connection), refusal);
         }

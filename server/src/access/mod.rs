@@ -28,7 +28,7 @@ use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::role::service::Flow;
 pub use crate::state::settings::UserField;
-pub use crate::stats::acl_log::{Context, Log};
+pub use crate::stats::acl_log::{CallSite, Log};
 use crate::stats::acl_log::{Denied, Refusal};
 
 impl<R: Role> Server<R> {
@@ -54,7 +54,7 @@ impl<R: Role> Server<R> {
         &mut self,
         connection: &Connection<R>,
         command: &Command,
-        context: Context,
+        context: CallSite,
     ) -> CommandResult {
         let Some(user) = connection.session().restricted_user() else { return Ok(()) };
         let database = connection.session().database;
@@ -69,7 +69,7 @@ impl<R: Role> Server<R> {
         user: &User,
         command: &Command,
         database: usize,
-        context: Context,
+        context: CallSite,
     ) -> CommandResult {
         let Err(denial) = self.check_permissions(user, command, database) else { return Ok(()) };
         let denied = match denial.reason {
@@ -78,7 +78,7 @@ impl<R: Role> Server<R> {
             DenialReason::Key => Denied::Key,
             DenialReason::Channel => Denied::Channel,
             // As in Redis, this fails only when the command runs, and is not logged.
-            DenialReason::SortPattern if context == Context::Queue => return Ok(()),
+            DenialReason::SortPattern if context == CallSite::Queue => return Ok(()),
             DenialReason::SortPattern => return Err(denial.error(user, command)),
         };
         self.note_refusal(
@@ -86,9 +86,9 @@ impl<R: Role> Server<R> {
             Refusal { denied, context, object: denial.object(command), user: user.name() },
         );
         Err(match context {
-            Context::TopLevel | Context::Queue => denial.error(user, command),
-            Context::Exec => denial.error_in_exec(user, command),
-            Context::Script => denial.error_in_script(user, command),
+            CallSite::TopLevel | CallSite::Queue => denial.error(user, command),
+            CallSite::Exec => denial.error_in_exec(user, command),
+            CallSite::Script => denial.error_in_script(user, command),
         })
     }
 
@@ -103,8 +103,11 @@ impl<R: Role> Server<R> {
     ) -> Option<Arc<User>> {
         let user = self.settings().users.authenticate(name, password).cloned();
         if user.is_none() {
-            let context =
-                if connection.last_command() == "exec" { Context::Exec } else { Context::TopLevel };
+            let context = if connection.last_command() == "exec" {
+                CallSite::Exec
+            } else {
+                CallSite::TopLevel
+            };
             let refusal = Refusal { denied: Denied::Login, context, object: way, user: name };
             self.note_refusal(Sender::Here(connection), refusal);
         }
@@ -152,8 +155,8 @@ pub(crate) fn refuse<R: Role>(
     let server = role.server_mut();
     let session = connection.session();
     let (database, context) = match &session.transaction {
-        Some(transaction) => (transaction.database.unwrap_or(session.database), Context::Queue),
-        None => (session.database, Context::TopLevel),
+        Some(transaction) => (transaction.database.unwrap_or(session.database), CallSite::Queue),
+        None => (session.database, CallSite::TopLevel),
     };
     let user = session.restricted_user()?;
     let allowed = server.enforce(Sender::Here(connection), user, command, database, context);

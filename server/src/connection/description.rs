@@ -132,7 +132,7 @@ pub(crate) fn flags<R: Peers>(connection: &Connection<R>) -> String {
         (session.tracking().is_some_and(|options| options.mode == TrackingMode::Broadcast), 'B'),
         (connection.is_closing(), 'c'),
         (connection.is_unix(), 'U'),
-        (session.caller.reads_copies, 'r'),
+        (session.caller.reads_replicas, 'r'),
         (session.no_evict, 'e'),
         (session.caller.no_touch, 'T'),
         (session.caller.is_import_source, 'I'),

@@ -14,7 +14,7 @@ use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::role::service::Observer;
 use crate::state::settings::Enabled;
-use crate::stats::acl_log::Context;
+use crate::stats::acl_log::CallSite;
 
 /// An HTTP client whose request is being answered.
 pub(super) struct HttpClient<R: Role> {
@@ -77,7 +77,7 @@ pub(super) fn log_in<R: Role>(
     }
     let command = command_behind(resource);
     let enforce = |server: &mut Server<R>, command: &Command| {
-        server.enforce_permissions(connection, command, Context::TopLevel).is_ok()
+        server.enforce_permissions(connection, command, CallSite::TopLevel).is_ok()
     };
     if with_command(server, command, enforce) {
         return Ok(());

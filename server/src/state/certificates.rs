@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use ringfort_net::{blocking, clock};
-use ringfort_tls::{Context, Expiry, FileStamps};
+use ringfort_tls::{Expiry, FileStamps, TlsContext};
 
 use crate::support::info_text::write_field;
 use crate::support::mutex::lock;
@@ -18,7 +18,7 @@ pub struct Certificates(Arc<Mutex<CertificateState>>);
 
 #[derive(Default)]
 struct CertificateState {
-    context: Option<Arc<Context>>,
+    context: Option<Arc<TlsContext>>,
     /// The seconds between checks for changed TLS certificate files. 0 disables reloading.
     reload_s: u32,
     is_watched: bool,
@@ -33,7 +33,7 @@ impl fmt::Debug for Certificates {
 impl Certificates {
     /// Sets the TLS context for new connections; with `None`, those that need TLS fail. Its files
     /// are checked for changes every `reload_s` seconds, unless that is 0.
-    pub fn put(&self, context: Option<Context>, reload_s: u32) {
+    pub fn put(&self, context: Option<TlsContext>, reload_s: u32) {
         if let Some(context) = &context {
             warn_of_unusable(context);
         }
@@ -49,7 +49,7 @@ impl Certificates {
         }
     }
 
-    pub(crate) fn current(&self) -> io::Result<Arc<Context>> {
+    pub(crate) fn current(&self) -> io::Result<Arc<TlsContext>> {
         lock(&self.0).context.clone().ok_or_else(|| io::Error::other("TLS is not configured"))
     }
 
@@ -73,7 +73,7 @@ fn left_s(expiry: &Expiry) -> u64 {
 
 /// Warns about expired certificates or a missing root CA. They are still used, as in Redis: a node
 /// that refused to start could not be fixed with CONFIG SET.
-fn warn_of_unusable(context: &Context) {
+fn warn_of_unusable(context: &TlsContext) {
     let own = [&context.expiries.server, &context.expiries.client];
     for expired in own.into_iter().flatten().filter(|expiry| left_s(expiry) == 0) {
         crate::warning!("Our TLS certificate {} has expired: peers will refuse it", expired.serial);
@@ -109,7 +109,7 @@ fn reload(state: &Mutex<CertificateState>, refused: &mut Option<FileStamps>) {
     if stamps == old.stamps {
         return crate::debug!("The TLS files have not changed");
     }
-    match Context::load(old.options.clone()) {
+    match TlsContext::load(old.options.clone()) {
         Ok(new) => {
             warn_of_unusable(&new);
             match &mut lock(state).context {

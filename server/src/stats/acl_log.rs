@@ -43,7 +43,7 @@ impl Denied {
 /// Where a command's ACL permissions are checked: at the top level, while it is queued, in EXEC or
 /// in a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Context {
+pub enum CallSite {
     TopLevel,
     /// The command is being queued between MULTI and EXEC.
     Queue,
@@ -51,19 +51,19 @@ pub enum Context {
     Script,
 }
 
-impl Context {
+impl CallSite {
     fn word(self) -> &'static str {
         match self {
-            Context::TopLevel => "toplevel",
-            Context::Queue | Context::Exec => "multi",
-            Context::Script => "lua",
+            CallSite::TopLevel => "toplevel",
+            CallSite::Queue | CallSite::Exec => "multi",
+            CallSite::Script => "lua",
         }
     }
 }
 
 pub(crate) struct Refusal<'a> {
     pub denied: Denied,
-    pub context: Context,
+    pub context: CallSite,
     pub object: &'a [u8],
     pub user: &'a [u8],
 }

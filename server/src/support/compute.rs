@@ -50,7 +50,7 @@ pub struct Reader {
 
 /// The permits that a long read needs before it copies its values.
 pub struct ReadPermit {
-    pub turn: ComputePermit,
+    pub compute: ComputePermit,
     /// `None` if all readers are held for clients that have stopped reading.
     pub reader: Option<Reader>,
 }
@@ -81,30 +81,30 @@ impl Executor {
     }
 
     /// Returns a permit, if one is free and no other work is waiting for it.
-    pub fn try_turn(&self, work: Work) -> Option<ComputePermit> {
+    pub fn try_permit(&self, work: Work) -> Option<ComputePermit> {
         let permit = try_acquire(&self.own[work as usize]).or_else(|| try_acquire(&self.shared))?;
         Some(ComputePermit { _permit: permit, _memory: None })
     }
 
     /// Waits for a permit, after the earlier work of the same kind.
-    pub async fn turn(&self, work: Work) -> ComputePermit {
+    pub async fn permit(&self, work: Work) -> ComputePermit {
         let own = pin!(acquire(&self.own[work as usize]));
         let shared = pin!(acquire(&self.shared));
         ComputePermit { _permit: select(own, shared).await.factor_first().0, _memory: None }
     }
 
     /// Waits for a long command's `memory`, if that is limited, and then for its permit.
-    pub async fn command_turn(&self, memory: Option<WorkingMemory>) -> ComputePermit {
+    pub async fn compute_permit(&self, memory: Option<WorkingMemory>) -> ComputePermit {
         let mut reserved = None;
         if let Some(WorkingMemory { bytes, limit_bytes }) = memory {
             reserved = Some(self.memory.reserve(bytes, limit_bytes).await);
         }
-        ComputePermit { _memory: reserved, ..self.turn(Work::Command).await }
+        ComputePermit { _memory: reserved, ..self.permit(Work::Command).await }
     }
 
     /// Waits for a [`Reader`], and then for a permit. If the clients of all readers have stopped
     /// reading, none may ever be free, so the read continues without one.
-    pub async fn read_turn(&self, memory: Option<WorkingMemory>) -> ReadPermit {
+    pub async fn read_permit(&self, memory: Option<WorkingMemory>) -> ReadPermit {
         let mut stalled = self.stalled.subscribe();
         let all_stalled = async move {
             let _ = stalled.wait_for(|count| *count == READERS_MAX).await;
@@ -113,7 +113,7 @@ impl Executor {
             Either::Left((permit, _)) => Some(self.reader(permit)),
             Either::Right(_) => None,
         };
-        ReadPermit { turn: self.command_turn(memory).await, reader }
+        ReadPermit { compute: self.compute_permit(memory).await, reader }
     }
 
     fn reader(&self, permit: OwnedSemaphorePermit) -> Reader {
@@ -154,14 +154,14 @@ mod tests {
     fn one_kind_of_work_cannot_take_every_permit() {
         let executor = Executor::new(4);
         let mut commands: Vec<_> =
-            std::iter::from_fn(|| executor.try_turn(Work::Command)).collect();
+            std::iter::from_fn(|| executor.try_permit(Work::Command)).collect();
         assert_eq!(commands.len(), 4);
-        let query = executor.try_turn(Work::Query);
+        let query = executor.try_permit(Work::Query);
         assert!(query.is_some());
-        let mut next_query = pin!(executor.turn(Work::Query));
+        let mut next_query = pin!(executor.permit(Work::Query));
         assert!((&mut next_query).now_or_never().is_none());
         commands.pop();
-        assert!(executor.try_turn(Work::Command).is_none(), "the query was first");
+        assert!(executor.try_permit(Work::Command).is_none(), "the query was first");
         assert!(next_query.now_or_never().is_some());
     }
 
@@ -169,14 +169,14 @@ mod tests {
     fn a_read_waits_for_a_reader_unless_all_have_stalled() {
         let executor = Executor::new(1);
         let mut readers: Vec<_> =
-            std::iter::from_fn(|| executor.read_turn(None).now_or_never()?.reader).collect();
+            std::iter::from_fn(|| executor.read_permit(None).now_or_never()?.reader).collect();
         assert_eq!(readers.len(), READERS_MAX);
-        let mut read = pin!(executor.read_turn(None));
+        let mut read = pin!(executor.read_permit(None));
         readers[1..].iter_mut().for_each(|reader| reader.set_stalled(true));
         assert!((&mut read).now_or_never().is_none());
         readers[0].set_stalled(true);
         assert!(read.now_or_never().unwrap().reader.is_none());
         readers.pop();
-        assert!(executor.read_turn(None).now_or_never().unwrap().reader.is_some());
+        assert!(executor.read_permit(None).now_or_never().unwrap().reader.is_some());
     }
 }

@@ -87,7 +87,7 @@ impl Machine {
         for group in self.links.keys().copied().collect::<Vec<Group>>() {
             self.kill_given_up(group);
             let in_force = self.acknowledged(group);
-            let part = if self.would_move(group) { LeaseRole::Mover } else { LeaseRole::Guest };
+            let part = if self.would_move(group) { LeaseRole::Mover } else { LeaseRole::User };
             let Some(link) = self.links.get_mut(&group) else { continue };
             let is_due = now_ms >= link.due_ms || in_force != link.told;
             if link.is_asked || !is_due || now_ms < link.rests_until_ms {

@@ -183,8 +183,8 @@ fn jenkins(key: &[u8]) -> u32 {
     let [mut a, mut b, mut c] = [start; 3];
     for (at, block) in key.chunks(12).enumerate() {
         if at > 0 {
-            for turn in [4, 6, 8, 16, 19, 4] {
-                (a, b, c) = (b, c.wrapping_add(b), a.wrapping_sub(c) ^ c.rotate_left(turn));
+            for bits in [4, 6, 8, 16, 19, 4] {
+                (a, b, c) = (b, c.wrapping_add(b), a.wrapping_sub(c) ^ c.rotate_left(bits));
             }
         }
         let mut words = block.chunks(4).map(little_endian);
@@ -192,8 +192,8 @@ fn jenkins(key: &[u8]) -> u32 {
             *number = number.wrapping_add(words.next().unwrap_or(0));
         }
     }
-    for turn in [14, 11, 25, 16, 4, 14, 24] {
-        (c, a, b) = (a, b, (c ^ b).wrapping_sub(b.rotate_left(turn)));
+    for bits in [14, 11, 25, 16, 4, 14, 24] {
+        (c, a, b) = (a, b, (c ^ b).wrapping_sub(b.rotate_left(bits)));
     }
     b
 }

@@ -224,7 +224,7 @@ fn the_end_of_the_exclusive_unit_wakes_one_worker_at_a_time() {
 
 /// Regression: it waited for the key locks of its stripe instead.
 #[test]
-fn the_end_of_the_exclusive_unit_wakes_a_guest() {
+fn the_end_of_the_exclusive_unit_wakes_a_request_that_waits_for_it() {
     let node = Arc::new(StripeLocks::default());
     let holder = LockSet::new(Arc::clone(&node));
     let locks = LockSet::new(node);

@@ -7,10 +7,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::testing::{self, CertificateDirectory, ClientStream, Wire, perform_handshake};
-use crate::{Context, HandshakeProgress, PeerKind, TlsOptions};
+use crate::{HandshakeProgress, PeerKind, TlsContext, TlsOptions};
 
 /// One context per cipher: three for TLS 1.3, then three for TLS 1.2.
-static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
+static CONTEXTS: LazyLock<Vec<TlsContext>> = LazyLock::new(|| {
     let directory = CertificateDirectory::create();
     let suites = [
         ("TLS_AES_128_GCM_SHA256", "AES128"),
@@ -20,7 +20,7 @@ static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
     let of_version = |version| {
         suites.map(|(new, old)| {
             let [protocols, ciphersuites, ciphers] = [version, new, old].map(str::to_owned);
-            Context::load(TlsOptions {
+            TlsContext::load(TlsOptions {
                 protocols,
                 ciphersuites,
                 ciphers,

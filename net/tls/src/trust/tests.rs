@@ -7,7 +7,7 @@ use super::*;
 use crate::testing::{
     AUTHORITY, CertificateDirectory, CertificateSpec, EXPIRED, USUAL, perform_handshake, present,
 };
-use crate::{ClientAuth, Context, PeerKind, TlsOptions, files};
+use crate::{ClientAuth, PeerKind, TlsContext, TlsOptions, files};
 
 const ACCEPTED: &str = "accepted";
 const UNKNOWN: &str = "not issued by a trusted CA";
@@ -16,7 +16,11 @@ const WITHOUT_EXTENSIONS: CertificateSpec = CertificateSpec { extensions: "", ..
 /// Performs handshakes between `peer` and a node that trusts the certificates named `ca` and
 /// `also_trusted`. Returns "accepted" or the error text, first with `peer` as the client and then
 /// as the server. Asserts that TLS 1.2 and 1.3 agree.
-fn verdicts(directory: &CertificateDirectory, peer: &Context, also_trusted: &str) -> [String; 2] {
+fn verdicts(
+    directory: &CertificateDirectory,
+    peer: &TlsContext,
+    also_trusted: &str,
+) -> [String; 2] {
     directory.write(
         "trusted",
         &(directory.text("ca.crt") + &directory.text(&format!("{also_trusted}.crt"))),
@@ -25,7 +29,7 @@ fn verdicts(directory: &CertificateDirectory, peer: &Context, also_trusted: &str
         let authorities_file = Some(directory.path("trusted").into());
         let protocols = version.to_owned();
         let judge = TlsOptions { authorities_file, protocols, ..directory.options("node") };
-        let judge = Context::load(judge).unwrap();
+        let judge = TlsContext::load(judge).unwrap();
         [(peer, &judge), (&judge, peer)].map(|(client, server)| {
             let outcome = perform_handshake(client, server, PeerKind::Clients);
             outcome.map_or_else(|fault| fault.to_string(), |_| ACCEPTED.to_owned())
@@ -157,7 +161,7 @@ fn nodes_need_certificates_even_if_clients_do_not() {
     let directory = CertificateDirectory::create();
     directory.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
     let node = TlsOptions { client_auth: ClientAuth::NotAsked, ..directory.options("node") };
-    let node = Context::load(node).unwrap();
+    let node = TlsContext::load(node).unwrap();
     let stranger = directory.context("stranger");
     assert!(perform_handshake(&stranger, &node, PeerKind::Clients).unwrap()[1].peer.is_none());
     assert!(perform_handshake(&stranger, &node, PeerKind::Nodes).is_err());

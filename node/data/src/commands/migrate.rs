@@ -352,7 +352,7 @@ impl<'a> KeyDump<'a> {
         let is_long = dump::check_cost(&entry.get()).is_err();
         let dump = move || settings.dump(&entry.get());
         let payload = if is_long {
-            let _turn = executor(&client.worker).turn(Work::Command).await;
+            let _permit = executor(&client.worker).permit(Work::Command).await;
             blocking(&client.worker, dump).await.map_err(|it| Error::text(format!("ERR {it}")))?
         } else {
             dump()

@@ -124,11 +124,11 @@ pub fn start_indexer(worker: &mut Worker) {
     let handle = worker.server().handle();
     worker.server_mut().spawn(async move {
         let executor = executor(&handle);
-        let mut turns = vec![executor.turn(Work::Indexing).await];
+        let mut permits = vec![executor.permit(Work::Indexing).await];
         if indexes.iter().any(|index| index.backlog() > Backlog::Small) {
-            turns.extend((1..workers).map_while(|_| executor.try_turn(Work::Indexing)));
+            permits.extend((1..workers).map_while(|_| executor.try_permit(Work::Indexing)));
         }
-        let threads = turns.len();
+        let threads = permits.len();
         let work = move || {
             let until_us = monotonic_us() + TURN_US;
             let mut has_work = true;
@@ -141,7 +141,7 @@ pub fn start_indexer(worker: &mut Worker) {
             epoch::collect();
         };
         let has_run = blocking(&handle, work).await.is_ok();
-        drop(turns);
+        drop(permits);
         let worker = &mut *handle.borrow_mut();
         worker.node_mut().search.has_indexer = false;
         // If no thread could be started, the periodic work tries again.

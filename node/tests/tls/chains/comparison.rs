@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, TcpListener};
 
-use ringfort_tls::{ClientAuth, Context, HandshakeProgress, PeerKind, TlsOptions};
+use ringfort_tls::{ClientAuth, HandshakeProgress, PeerKind, TlsContext, TlsOptions};
 
 use super::hierarchy::{Issued, Spec};
 use crate::common::node::DEADLINE;
@@ -65,8 +65,8 @@ impl Comparison {
     }
 
     /// Returns a peer that presents the installed certificate and uses the TLS protocol `version`.
-    pub fn peer(&self, version: &str) -> Context {
-        let peer = Context::load(TlsOptions {
+    pub fn peer(&self, version: &str) -> TlsContext {
+        let peer = TlsContext::load(TlsOptions {
             protocols: version.to_owned(),
             client_auth: ClientAuth::NotAsked,
             session_lifetime_s: 0,
@@ -76,7 +76,7 @@ impl Comparison {
     }
 
     /// Whether Redis and Ringfort, in that order, accept `peer` when it acts as `side`.
-    pub fn verdicts_on(&self, peer: &Context, side: Side) -> [bool; 2] {
+    pub fn verdicts_on(&self, peer: &TlsContext, side: Side) -> [bool; 2] {
         [&self.redis, &self.ours].map(|verifier| match side {
             Side::Client => answers(Client::connect(verifier.node.address()).with_tls(peer)),
             Side::Primary => verifier.accepts_primary(peer),
@@ -103,7 +103,7 @@ impl Verifier {
 
     /// Whether the server, as a replica, accepts the TLS certificate of a primary that uses `peer`.
     /// A replica finishes the handshake only after it has verified the primary.
-    fn accepts_primary(&self, peer: &Context) -> bool {
+    fn accepts_primary(&self, peer: &TlsContext) -> bool {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
         self.run(&["REPLICAOF", "127.0.0.1", &listener.local_addr().unwrap().port().to_string()]);

@@ -131,10 +131,10 @@ impl Mover {
             // the moved keys arrive. The surveys then ensure that all proxies renew often enough to
             // notice promptly when the slots close.
             MoveStage::Leaving => vec![
-                MoveStep::Share(to),
+                MoveStep::WriteRecords(to),
                 MoveStep::Clean { cursor: b"0".to_vec() },
-                MoveStep::Share(to),
-                MoveStep::Share(from),
+                MoveStep::WriteRecords(to),
+                MoveStep::WriteRecords(from),
                 MoveStep::Survey(from),
                 MoveStep::Survey(to),
                 MoveStep::Advance(MoveStage::Closing),
@@ -142,8 +142,8 @@ impl Mover {
             // Close at the target too: if the slots were there before, proxies may still be
             // migrating keys away from it.
             MoveStage::Closing | MoveStage::Reversing => vec![
-                MoveStep::Share(from),
-                MoveStep::Share(to),
+                MoveStep::WriteRecords(from),
+                MoveStep::WriteRecords(to),
                 MoveStep::Survey(from),
                 MoveStep::Survey(to),
                 MoveStep::Sweep(from),
@@ -153,10 +153,10 @@ impl Mover {
             // Sharing with the source a second time detects a new `life`: a failover may have
             // brought keys back.
             MoveStage::Moving => vec![
-                MoveStep::Share(from),
+                MoveStep::WriteRecords(from),
                 MoveStep::Empty { cursor: b"0".to_vec() },
-                MoveStep::Share(from),
-                MoveStep::Share(to),
+                MoveStep::WriteRecords(from),
+                MoveStep::WriteRecords(to),
                 MoveStep::Settle,
             ],
         };

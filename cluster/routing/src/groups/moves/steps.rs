@@ -21,7 +21,7 @@ const REFUSED_MS: u64 = 1000;
 #[derive(Clone, Debug)]
 pub(super) enum MoveStep {
     /// Write the ownership records of the moving slots to this backend group.
-    Share(Group),
+    WriteRecords(Group),
     /// Wait until every proxy with a lease at this backend group has acknowledged the ownership
     /// records of the moving slots.
     Survey(Group),
@@ -64,7 +64,7 @@ impl Machine {
         let Some(step) = mover.plan.front() else { return };
         let purpose = CallPurpose::Step(from);
         let (group, command) = match step {
-            MoveStep::Share(group) => {
+            MoveStep::WriteRecords(group) => {
                 let records = batch.slots.iter();
                 let records = records.map(|(slot, record)| (*slot, Expected::Older, *record));
                 (*group, scripts::change(LEASE_MS, &records.collect::<Vec<_>>()))
@@ -170,7 +170,7 @@ impl Machine {
         reply: &Value,
     ) -> Option<AfterStep> {
         match step {
-            MoveStep::Share(group) => {
+            MoveStep::WriteRecords(group) => {
                 let version = Changed::read(reply)?.version;
                 let life = version.life.clone();
                 let before = mover.versions.insert(*group, version);

@@ -29,7 +29,7 @@ type Command = Vec<Vec<u8>>;
 /// mover, or leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRole {
-    Guest,
+    User,
     /// The proxy asks to be the only one that moves slots away from the backend group.
     Mover,
     /// The proxy is shutting down and releases its lease.
@@ -82,7 +82,7 @@ pub fn lease(
     part: LeaseRole,
 ) -> Command {
     let part = match part {
-        LeaseRole::Guest => "guest",
+        LeaseRole::User => "guest",
         LeaseRole::Mover => "mover",
         LeaseRole::Gone => "gone",
     };

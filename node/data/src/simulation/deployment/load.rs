@@ -95,7 +95,7 @@ impl Run {
         match load {
             Load::LongRead | Load::LongWrite => {
                 let executor = &node.shared.server.executor;
-                threads.extend(std::iter::from_fn(|| executor.try_turn(Work::Command)));
+                threads.extend(std::iter::from_fn(|| executor.try_permit(Work::Command)));
             }
             Load::ColdRead => self.fleet.hosts[host].set_disk(Disk::Stalled),
             _ => {}

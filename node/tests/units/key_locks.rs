@@ -213,7 +213,7 @@ fn reads_leave_expired_keys_to_a_script_that_cannot_restart() {
 
 /// Regression: nothing was evicted from the stripes of a suspended unit.
 #[test]
-fn guests_evict_other_keys_but_no_locked_one() {
+fn writes_evict_other_keys_but_no_locked_one() {
     const VALUE_BYTES: i64 = 100_000;
     for workers in WORKERS {
         let node = node(workers);
