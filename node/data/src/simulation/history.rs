@@ -198,7 +198,7 @@ impl History {
         let unit = self.units.get(at).filter(|unit| unit.database == database);
         let is_logged = unit.is_some_and(|unit| unit.end <= record.answered.log_end);
         let before = &self.states[at];
-        if replay(before.clone(), database, record).is_some_and(|writes| writes.is_empty()) {
+        if replays(before, database, record).any(|writes| writes.is_empty()) {
             return Some(Vec::new());
         }
         // An operation has one time, so the keys that it finds expired were so from its start.
@@ -206,7 +206,7 @@ impl History {
         for key in unit.removed_keys() {
             model.apply(database, &["DEL".into(), key.clone()]);
         }
-        replay(model, database, record).filter(|it| !it.is_empty() && *it == unit.writes())
+        replays(&model, database, record).find(|it| !it.is_empty() && *it == unit.writes())
     }
 
     /// Whether the key of `watch` may have changed or expired before `until`.
@@ -250,6 +250,36 @@ impl History {
 
 fn wall_clock_ms(moment: Moment) -> i64 {
     wall_clock_us(moment.time_us) / 1000
+}
+
+/// Iterates over the writes of each way in which an operation can return its reply on `model`.
+///
+/// While a script that cannot restart is suspended, reads hide an expired key instead of deleting
+/// it. A write must still delete it first, or a replica would apply the write to the old value.
+fn replays(model: &Model, database: usize, record: &Record) -> impl Iterator<Item = Vec<Words>> {
+    let mut expired: Vec<(i64, Bytes)> = Vec::new();
+    for key in record.operation.commands().iter().flat_map(|command| keys_of(command)) {
+        if let Some(at) = model.database(database).expire_at(key)
+            && at < wall_clock_ms(record.answered)
+        {
+            expired.push((at, key.clone()));
+        }
+    }
+    // An operation has one time, so the hidden keys are those that expire first.
+    expired.sort();
+    (0..=expired.len()).filter_map(move |hidden_count| {
+        let hidden = &expired[..hidden_count];
+        let mut model = model.clone();
+        for (_, key) in hidden {
+            model.apply(database, &["DEL".into(), key.clone()]);
+        }
+        let writes = replay(model, database, record)?;
+        let is_written = |key| writes.iter().any(|write| keys_of(write).any(|used| used == key));
+        if hidden.iter().any(|(_, key)| is_written(key)) {
+            return None;
+        }
+        Some(writes)
+    })
 }
 
 /// Runs an operation on `model`, and returns its writes if it returns the recorded reply and has
