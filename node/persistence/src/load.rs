@@ -311,6 +311,13 @@ impl Loader {
         }
         if ended {
             self.ended = Some(reader.offset());
+            let merged = reader.merged_elements();
+            if merged > 0 {
+                ringfort_server::warning!(
+                    "The loaded data has {merged} duplicate elements in its collections. The last \
+                     of each was kept. Check the data of the server that wrote it"
+                );
+            }
         }
         Ok(())
     }

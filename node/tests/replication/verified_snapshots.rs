@@ -28,7 +28,8 @@ fn push_string(rdb: &mut Vec<u8>, text: &str) {
     rdb.extend(text.bytes());
 }
 
-/// Regression: a duplicate that verification has missed does not leave the replica empty.
+/// Regression: a duplicate that verification has missed does not leave the replica empty, and is
+/// logged.
 #[test]
 fn a_late_duplicate_in_a_large_collection_is_merged() {
     const ELEMENTS: usize = 3000;
@@ -47,8 +48,9 @@ fn a_late_duplicate_in_a_large_collection_is_merged() {
     }
     let mut rdb = snapshot();
     rdb.splice(SELECTED_BYTES..SELECTED_BYTES, entries);
-    let (_primary, replica) = replica_with_data(rdb);
+    let (_primary, mut replica) = replica_with_data(rdb);
     wait_for_link(&replica);
+    assert!(replica.wait_for_log("The loaded data has 3 duplicate elements"));
     for line in ["SCARD set", "HLEN hash", "ZCARD zset"] {
         assert_eq!(replica.connect().run(line), Reply::Integer(ELEMENTS as i64), "{line}");
     }

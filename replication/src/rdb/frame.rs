@@ -45,6 +45,8 @@ pub(super) struct RdbParser {
     validates_only: bool,
     /// See [`Reader::after_validation`](super::Reader::after_validation).
     is_validated: bool,
+    /// See [`Reader::merged_elements`](super::Reader::merged_elements).
+    merged_elements: u64,
 }
 
 /// An RDB entry whose value has only partly arrived.
@@ -148,6 +150,10 @@ impl RdbParser {
 
     pub(super) fn after_validation() -> RdbParser {
         RdbParser { is_validated: true, ..RdbParser::default() }
+    }
+
+    pub(super) fn merged_elements(&self) -> u64 {
+        self.merged_elements
     }
 
     /// Returns how many further input bytes are known to belong to the partly parsed RDB value, or
@@ -291,6 +297,7 @@ impl RdbParser {
         }
         let kept_from = input.position();
         let value = decoder.resume(input, builder, &self.templates);
+        self.merged_elements += decoder.take_merged_count();
         if let Err(DecodeError::CutShort { needs }) = value {
             let entry = Box::new(ArrivingEntry { key: key.into_owned(), decoder, kept_from });
             return Err(self.suspend_value(entry, input, needs));
@@ -302,6 +309,7 @@ impl RdbParser {
         let mut entry =
             self.arriving.take().expect("`arriving` is set while a value is being parsed");
         let value = entry.decoder.resume(input, builder, &self.templates);
+        self.merged_elements += entry.decoder.take_merged_count();
         if let Err(DecodeError::CutShort { needs }) = value {
             return Err(self.suspend_value(entry, input, needs));
         }

@@ -159,6 +159,11 @@ impl Reader {
         }
     }
 
+    /// Returns the number of duplicate elements merged so far; see [`Reader::after_validation`].
+    pub fn merged_elements(&self) -> u64 {
+        self.parser.merged_elements()
+    }
+
     /// Returns the number of RDB bytes consumed so far.
     pub fn offset(&self) -> u64 {
         (self.dropped + self.at) as u64

@@ -129,14 +129,25 @@ impl ValueDecoder {
     /// Accepts the duplicates that [`ValueDecoder::discard_elements`] hides, so that a value which
     /// has passed validation always loads. The last score or value of a duplicate wins.
     pub fn merge_duplicates(&mut self) {
+        if let Some(duplicates) = self.duplicates() {
+            duplicates.are_merged = true;
+        }
+    }
+
+    /// Returns the number of duplicate elements that were merged since the last call.
+    pub fn take_merged_count(&mut self) -> u64 {
+        self.duplicates().map_or(0, |duplicates| std::mem::take(&mut duplicates.merged))
+    }
+
+    fn duplicates(&mut self) -> Option<&mut DuplicateElements> {
         match &mut self.partial {
-            PartialValue::Set(set) => set.merges_duplicates = true,
-            PartialValue::SortedSet(set) => set.merges_duplicates = true,
-            PartialValue::Hash(hash) => hash.merge_duplicates(),
+            PartialValue::Set(set) => Some(&mut set.duplicates),
+            PartialValue::SortedSet(set) => Some(&mut set.duplicates),
+            PartialValue::Hash(hash) => Some(hash.duplicates()),
             PartialValue::String(_)
             | PartialValue::List(_)
             | PartialValue::Stream(_)
-            | PartialValue::Extension(_) => {}
+            | PartialValue::Extension(_) => None,
         }
     }
 
@@ -153,6 +164,21 @@ impl ValueDecoder {
 impl std::fmt::Debug for ValueDecoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "value of type {} at position {}", self.type_byte, self.start)
+    }
+}
+
+/// How a decoder treats an element that its collection already has. By default that is an error.
+#[derive(Default)]
+pub(super) struct DuplicateElements {
+    are_merged: bool,
+    merged: u64,
+}
+
+impl DuplicateElements {
+    /// Returns whether one more duplicate is accepted, and counts it if so.
+    pub(super) fn accept(&mut self) -> bool {
+        self.merged += u64::from(self.are_merged);
+        self.are_merged
     }
 }
 

@@ -31,7 +31,7 @@ use ringfort_collections::ziplist::Ziplist;
 use ringfort_collections::zipmap::Zipmap;
 pub use template::Templates;
 
-use super::decoder::{Repeat, once};
+use super::decoder::{DuplicateElements, Repeat, once};
 use super::input::{DecodeError, Input};
 use super::length;
 use super::slices::{Slices, write_items};
@@ -232,8 +232,8 @@ impl HashDecoder {
         self.fields = Fields::new(self.fields.at);
     }
 
-    pub(super) fn merge_duplicates(&mut self) {
-        self.fields.merges_duplicates = true;
+    pub(super) fn duplicates(&mut self) -> &mut DuplicateElements {
+        &mut self.fields.duplicates
     }
 }
 
@@ -295,12 +295,17 @@ struct Fields {
     at: usize,
     packed: Vec<u8>,
     large: Option<Box<Hash>>,
-    merges_duplicates: bool,
+    duplicates: DuplicateElements,
 }
 
 impl Fields {
     fn new(at: usize) -> Fields {
-        Fields { at, packed: listpack::new_empty().to_vec(), large: None, merges_duplicates: false }
+        Fields {
+            at,
+            packed: listpack::new_empty().to_vec(),
+            large: None,
+            duplicates: DuplicateElements::default(),
+        }
     }
 
     /// Starts in the large encoding if `count` fields exceed the limit for a listpack. The count is
@@ -350,7 +355,7 @@ impl Fields {
         }
         let expiry = expire_at.map_or(FieldExpiry::Clear, FieldExpiry::At);
         let is_new = hash.set(hasher, hasher.hash(name), name, value, expiry);
-        if is_new || self.merges_duplicates { Ok(()) } else { Err(self.duplicate()) }
+        if is_new || self.duplicates.accept() { Ok(()) } else { Err(self.duplicate()) }
     }
 
     fn become_large(&mut self, builder: &DecodeContext) -> Result<(), DecodeError> {

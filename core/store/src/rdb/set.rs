@@ -7,7 +7,7 @@ use ringfort_collections::listpack::{Element, Listpack};
 use ringfort_collections::records::{Member, RecordId, RecordsSnapshot};
 use ringfort_collections::{intset, listpack};
 
-use super::decoder::Repeat;
+use super::decoder::{DuplicateElements, Repeat};
 use super::input::{DecodeError, Input};
 use super::slices::{Slices, write_items};
 use super::value::{DecodeContext, Format, type_byte as byte};
@@ -79,7 +79,7 @@ pub(super) struct SetDecoder {
     /// The partly decoded set: the members that earlier calls read before the RDB input ran out.
     set: Option<Collection>,
     members: Repeat,
-    pub(super) merges_duplicates: bool,
+    pub(super) duplicates: DuplicateElements,
 }
 
 impl SetDecoder {
@@ -124,7 +124,7 @@ impl SetDecoder {
                 return Err(Input::malformed(start, "set is too large"));
             }
             let is_new = set.add(Element::of(&member));
-            if is_new || self.merges_duplicates { Ok(()) } else { Err(duplicate_member(start)) }
+            if is_new || self.duplicates.accept() { Ok(()) } else { Err(duplicate_member(start)) }
         });
         if let Err(error) = result {
             self.set = Some(set.finish());

@@ -16,7 +16,7 @@ use ringfort_collections::sorted_set::packed::{self, Packed};
 use ringfort_collections::ziplist::Ziplist;
 use ringfort_resp::text::number;
 
-use super::decoder::Repeat;
+use super::decoder::{DuplicateElements, Repeat};
 use super::input::{DecodeError, Input};
 use super::length;
 use super::slices::Slices;
@@ -110,7 +110,7 @@ pub(super) struct SortedSetDecoder {
     small_bytes: Vec<u8>,
     small_pairs: Vec<(Range<usize>, f64)>,
     large: Option<Box<SortedSet>>,
-    pub(super) merges_duplicates: bool,
+    pub(super) duplicates: DuplicateElements,
 }
 
 impl SortedSetDecoder {
@@ -142,15 +142,15 @@ impl SortedSetDecoder {
         builder: &DecodeContext,
         mut parse_score: impl FnMut(&mut Input) -> Result<f64, DecodeError>,
     ) -> Result<Collection, DecodeError> {
-        let SortedSetDecoder { pairs, small_bytes, small_pairs, large, merges_duplicates } = self;
+        let SortedSetDecoder { pairs, small_bytes, small_pairs, large, duplicates } = self;
         let DecodeContext { hasher, limits } = builder;
         let duplicate = || Input::malformed(start, "duplicate sorted set member");
-        let add = |set: &mut SortedSet, member: &[u8], score: f64| {
+        let mut add = |set: &mut SortedSet, member: &[u8], score: f64| {
             if !set.has_room() {
                 return Err(Input::malformed(start, "sorted set is too large"));
             }
             let is_new = set.set(hasher, member, score).is_none();
-            if is_new || *merges_duplicates { Ok(()) } else { Err(duplicate()) }
+            if is_new || duplicates.accept() { Ok(()) } else { Err(duplicate()) }
         };
         let count = pairs.count(input)?;
         if count == 0 {
