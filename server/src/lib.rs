@@ -69,6 +69,7 @@ pub use stats::counters::{METERS, ServerStats};
 pub use support::clock::{Clock, Now};
 pub use support::message::{Message, WorkerId};
 pub use support::mutex::lock;
+pub use support::warning_limiter::WarningLimiter;
 pub use support::{calls, compute, listeners, log, process, reported_version};
 
 /// The Redis version that files and the log name, and the default of [`reported_version`]. redis-py

@@ -96,6 +96,11 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
             }
         });
     }
+    if let Some(omitted) = point.omitted_data() {
+        for waiting in &waiters {
+            warn_of_omitted_data(&*cx.borrow(), &waiting.replica.name(), omitted);
+        }
+    }
     let (filed, streamed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| waiting.framing == Framing::Length);
     let target = if streamed.is_empty() { "disk" } else { "the replicas' sockets" };
@@ -148,4 +153,16 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
     }
     shared.persistence.note_snapshot_ended(is_taken);
     release(&cx);
+}
+
+/// Warns that the snapshot for `replica` lacks the `omitted` data, which the replica cannot notice.
+fn warn_of_omitted_data(cx: &impl Context, replica: &str, omitted: &str) {
+    let warning = format!(
+        "The full sync of replica {replica} omits {omitted}, which its RDB version cannot store. \
+         Upgrade the replica, or set rdb-compat to a version that it reads: 12 for Redis 7.4, or \
+         14 for Redis 8.8"
+    );
+    if lock(&cx.replication().shared.sync_warnings).should_warn(&warning, cx.now().mono_ms()) {
+        ringfort_server::warning!("{warning}");
+    }
 }

@@ -74,7 +74,7 @@ use ringfort_replication::throttle::Throttle;
 use ringfort_server::conditions::Signal;
 use ringfort_server::facts::Fact;
 use ringfort_server::tasks::AsyncMutex;
-use ringfort_server::{ConnectionId, Handle, Role, Server, Service, lock};
+use ringfort_server::{ConnectionId, Handle, Role, Server, Service, WarningLimiter, lock};
 use ringfort_store::number_set::NUMBERS_MAX;
 pub use role::{Follow, become_primary, become_primary_if_consistent, follow, forget_data};
 pub use session::ReplicaSession;
@@ -210,6 +210,8 @@ pub struct LinksShared {
     /// When replicas were last sent a PING, in monotonic milliseconds.
     pinged_ms: AtomicU64,
     failover: Mutex<Failover>,
+    /// Limits the warnings that a full sync would repeat at every attempt.
+    sync_warnings: Mutex<WarningLimiter>,
 }
 
 /// One worker's state.
@@ -430,6 +432,7 @@ impl LinksShared {
             // the offset it requests.
             pinged_ms: AtomicU64::new(ringfort_net::clock::monotonic_us() / 1000),
             failover: Mutex::default(),
+            sync_warnings: Mutex::default(),
         })
     }
 

@@ -46,7 +46,7 @@ use ringfort_replication::append_only::writer::SyncPolicy;
 use ringfort_search::indexes::{Blueprint, Indexes};
 use ringfort_server::facts::Fact;
 use ringfort_server::holds::Cause;
-use ringfort_server::{Handle, lock};
+use ringfort_server::{Handle, WarningLimiter, lock};
 use ringfort_store::DetachedTables;
 pub use snapshot::sinks::ReplicaAddress;
 use snapshot::{SnapshotState, WorkerSnapshot};
@@ -109,6 +109,8 @@ pub struct PersistenceShared {
     append_only: AppendOnly,
     snapshot: Mutex<SnapshotState>,
     loading: Loading,
+    /// Limits the warnings about data that `rdb-compat` keeps out of files.
+    omission_warnings: Mutex<WarningLimiter>,
 }
 
 impl PersistenceShared {
@@ -123,6 +125,7 @@ impl PersistenceShared {
             append_only: AppendOnly::new(Arc::clone(&history.restrictions)),
             snapshot: Mutex::new(SnapshotState::new(now_s)),
             loading: Loading::default(),
+            omission_warnings: Mutex::default(),
             history,
             config,
             files,

@@ -274,3 +274,31 @@ fn newer_data_reaches_redis_8() {
     assert_field_ttl(&loaded, "auto");
     assert_field_ttl(&loaded, "h");
 }
+
+/// Regression: a node warns if `rdb-compat` keeps data out of its own files, but not at every save.
+#[test]
+fn files_that_omit_newer_data_are_logged() {
+    let mut node = Server::Ours(4).node();
+    write_newer_data(&node);
+    for compat in ["auto", "14", "12", "12", "9"] {
+        config_set(&node, "rdb-compat", compat);
+        saved(&node);
+    }
+    run_all(&node, &["BGREWRITEAOF"]);
+    assert!(node.wait_for_log("The AOF base omits hash field TTLs and the IDMP and XNACK state"));
+    let log = node.log();
+    assert!(log.contains("The RDB file omits the IDMP and XNACK state of streams"), "{log}");
+    assert!(log.contains("The RDB file omits hash field TTLs and the IDMP"), "{log}");
+    assert_eq!(log.matches("The RDB file omits").count(), 2, "{log}");
+}
+
+/// Regression: a primary names the replica whose full sync omits data, and no other.
+#[test]
+fn a_full_sync_that_omits_newer_data_is_logged() {
+    let mut primary = Server::Ours(4).node();
+    write_newer_data(&primary);
+    let [_ours, redis] = [Server::Ours(1), Server::Redis].map(|kind| replica_of(&primary, kind));
+    let warning = format!(":{} omits hash field TTLs and the IDMP and XNACK state", redis.port());
+    assert!(primary.wait_for_log(&warning));
+    assert_eq!(primary.log().matches("The full sync of replica").count(), 1);
+}

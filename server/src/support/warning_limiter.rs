@@ -6,8 +6,9 @@ const PERIOD_MS: u64 = 60_000;
 /// that are logged per minute, because a peer can vary some reasons.
 const WARNINGS_MAX: usize = 16;
 
+/// Remembers the warnings of the current minute.
 #[derive(Debug, Default)]
-pub(crate) struct WarningLimiter {
+pub struct WarningLimiter {
     warned_reasons: Vec<String>,
     /// The end of the period in which repeated warnings are suppressed, in monotonic milliseconds.
     until_ms: u64,
@@ -15,7 +16,7 @@ pub(crate) struct WarningLimiter {
 
 impl WarningLimiter {
     /// Returns whether `reason` is to be logged as a warning now, and records that it was.
-    pub(crate) fn should_warn(&mut self, reason: &str, now_ms: u64) -> bool {
+    pub fn should_warn(&mut self, reason: &str, now_ms: u64) -> bool {
         if now_ms >= self.until_ms {
             *self = WarningLimiter { warned_reasons: Vec::new(), until_ms: now_ms + PERIOD_MS };
         }

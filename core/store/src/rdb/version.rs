@@ -32,6 +32,18 @@ impl NewerData {
             extended_streams: self.extended_streams || other.extended_streams,
         }
     }
+
+    /// Describes the part of this data that RDB `version` cannot store, if there is any.
+    pub fn omitted_by(self, version: u16) -> Option<&'static str> {
+        let omits_ttls = self.field_ttls && !matches!(version, REDIS_12 | REDIS_14 | VALKEY_80);
+        let omits_stream_state = self.extended_streams && version != REDIS_14;
+        match (omits_ttls, omits_stream_state) {
+            (false, false) => None,
+            (true, false) => Some("hash field TTLs"),
+            (false, true) => Some("the IDMP and XNACK state of streams"),
+            (true, true) => Some("hash field TTLs and the IDMP and XNACK state of streams"),
+        }
+    }
 }
 
 bitflags::bitflags! {
@@ -78,5 +90,20 @@ mod tests {
         assert_eq!(best(NewerVersions::REDIS_12), [10, 12, 10, 12]);
         assert_eq!(best(NewerVersions::REDIS_12 | NewerVersions::REDIS_14), [10, 12, 14, 14]);
         assert_eq!(best(NewerVersions::empty()), [10; 4]);
+    }
+
+    #[test]
+    fn a_version_omits_only_the_data_that_it_cannot_store() {
+        let omitting = |data: NewerData| {
+            let mut versions = vec![9, 10, REDIS_12, REDIS_14, VALKEY_80];
+            versions.retain(|version| data.omitted_by(*version).is_some());
+            versions
+        };
+        assert!(omitting(NewerData::default()).is_empty());
+        assert_eq!(omitting(NewerData { field_ttls: true, extended_streams: false }), [9, 10]);
+        assert_eq!(
+            omitting(NewerData { field_ttls: false, extended_streams: true }),
+            [9, 10, 12, 80]
+        );
     }
 }

@@ -304,6 +304,11 @@ pub async fn begin_log(cx: &Handle<impl Context>) {
 }
 
 impl SnapshotPoint {
+    /// Describes the data that the snapshot's RDB version cannot store, if there is any.
+    pub fn omitted_data(&self) -> Option<&'static str> {
+        self.newer_data.omitted_by(self.version)
+    }
+
     pub(super) fn header(&self, cx: &impl Context) -> Vec<u8> {
         let mut out = Vec::new();
         writer::write_header(&mut out, self.version);

@@ -11,6 +11,7 @@ use ringfort_server::holds::Cause;
 use ringfort_server::{Handle, lock};
 
 use crate::load::is_data_partial;
+use crate::snapshot::point::SnapshotPoint;
 use crate::snapshot::sinks::Sink;
 use crate::snapshot::timeline::SnapshotPurpose;
 use crate::snapshot::{
@@ -73,6 +74,7 @@ async fn save_with<C: Context>(
         Some(frozen) => snapshot_frozen(cx, frozen, snapshot_options).await,
         None => take_point(cx, snapshot_options).await,
     };
+    warn_of_omitted_data(&*cx.borrow(), &point, "RDB file");
     let dirty = point.dirty;
     let (sink, answer) = file_sink(&mut *cx.borrow_mut(), path);
     if let Some(frozen) = frozen {
@@ -98,6 +100,20 @@ async fn save_with<C: Context>(
     drop(report);
     update_save_restriction(&*cx);
     done.map(drop)
+}
+
+/// Warns if `rdb-compat` keeps data out of the node's own `file`. Refusing the save would lose more
+/// than that data, and would prevent a migration to an older server.
+fn warn_of_omitted_data(cx: &impl Context, point: &SnapshotPoint, file: &str) {
+    let Some(omitted) = point.omitted_data() else { return };
+    let warning = format!(
+        "The {file} omits {omitted} because of rdb-compat, so a restart loses that data. To keep \
+         it, set rdb-compat to auto and write the file again"
+    );
+    let limiter = &cx.persistence().shared.omission_warnings;
+    if lock(limiter).should_warn(&warning, cx.now().mono_ms()) {
+        ringfort_server::warning!("{warning}");
+    }
 }
 
 fn note_save_started(cx: &impl Context) {
@@ -135,6 +151,7 @@ pub async fn write_base<C: Context>(
         cancel(&mut *cx.borrow_mut());
     }
     frozen.end(cx).await;
+    warn_of_omitted_data(&*cx.borrow(), &point, "AOF base");
     let (sink, answer) = file_sink(&mut *cx.borrow_mut(), path);
     stream(cx, point, vec![Sink::File(Some(sink))]).await;
     let done = answer.await;
