@@ -210,6 +210,20 @@ fn full_sync_that_creates_a_watched_key_aborts_the_transaction() {
     }
 }
 
+/// Regression: with `swapdb`, a replica warns if it serves data of another replication history.
+#[test]
+fn serving_another_history_during_a_full_sync_is_logged() {
+    for (serves_stale, warns) in [("yes", true), ("no", false)] {
+        let primary = Server::Ours(2).node();
+        let start = Server::Ours(2).start().option("--repl-diskless-load", "swapdb");
+        let mut replica = start.option("--replica-serve-stale-data", serves_stale).node();
+        replica.connect().run("SET old data");
+        follow(&replica, &primary);
+        assert!(replica.wait_for_log("Full sync: receiving a snapshot"));
+        assert_eq!(replica.log().contains("the primary has another replication ID"), warns);
+    }
+}
+
 #[test]
 fn ttls_are_replicated_as_absolute_times() {
     for (primary, replica) in [(Server::Redis, Server::Ours(2)), (Server::Ours(2), Server::Redis)] {

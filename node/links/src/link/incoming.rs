@@ -323,6 +323,9 @@ pub(super) fn begin_sync(
         (_, true) => Some(Cause::Loading),
         (_, false) => Some(Cause::AsyncLoading),
     };
+    if loading_mode == Some(Cause::AsyncLoading) {
+        warn_of_other_history(cx, replid);
+    }
     let load = load_guard.number();
     let is_diskless = loading_mode.is_some();
     // Tests set `key-load-delay` to observe a load after the transfer, so an empty node then does
@@ -352,6 +355,22 @@ pub(super) fn begin_sync(
     }));
     publish_report(cx);
     Some(())
+}
+
+/// Warns if the data that is served during the load is not from the primary's history `replid`.
+/// Redis replies LOADING then. But every failover changes the ID, so that would stop the reads for
+/// which `swapdb` was chosen.
+fn warn_of_other_history(cx: &impl Context, replid: Replid) {
+    const WARNING: &str = "Full sync: the primary has another replication ID, so the data that \
+        this replica serves until the sync ends may be unrelated to the primary's. To refuse such \
+        reads, set replica-serve-stale-data to no";
+    let own_replid = cx.history().identity().replid();
+    if own_replid == replid || !cx.config().replication.replica_serve_stale_data {
+        return;
+    }
+    if lock(&cx.replication().shared.sync_warnings).should_warn(WARNING, cx.now().mono_ms()) {
+        ringfort_server::warning!("{WARNING}");
+    }
 }
 
 fn new_file(cx: &mut impl Context, load: u64) -> ReceivedFile {
