@@ -205,6 +205,9 @@ pub struct KeyspaceStats {
     pub expire_cycle_cpu_us: u64,
     pub expired_time_cap_reached: u64,
     pub defrag: DefragStats,
+    /// The stream writes whose propagated commands only Ringfort applies exactly. This is not an
+    /// INFO field: replication resets it when it checks for replicas of other products.
+    pub inexact_stream_writes: u64,
 }
 
 impl KeyspaceStats {
@@ -224,6 +227,7 @@ impl KeyspaceStats {
             expire_cycle_cpu_us,
             expired_time_cap_reached,
             defrag,
+            inexact_stream_writes,
         } = other;
         self.expired_keys += expired_keys;
         self.expired_fields += expired_fields;
@@ -237,6 +241,7 @@ impl KeyspaceStats {
         self.expire_cycle_cpu_us += expire_cycle_cpu_us;
         self.expired_time_cap_reached += expired_time_cap_reached;
         self.defrag.add(defrag);
+        self.inexact_stream_writes += inexact_stream_writes;
     }
 }
 

@@ -356,6 +356,8 @@ pub struct Replica {
     pub takes_successors: bool,
     /// The replica is not known to accept the commands for the TTLs of hash fields.
     may_lack_field_ttls: bool,
+    /// The replica is not Ringfort, and the log has yet to say that its streams differ.
+    awaits_stream_warning: AtomicBool,
     /// The replica's last acknowledgement has reported such a replica among its sub-replicas.
     has_older_replica: AtomicBool,
     /// The replica's cluster node ID, if it announced one.

@@ -4,6 +4,8 @@
 //! handlers propagate other forms, from which it loses only the TTL. Those are slower, so they are
 //! used only while such a replica is connected, also further down a chain, or could still continue
 //! from the backlog.
+//!
+//! Also warns of stream writes that a replica of another product cannot apply exactly.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -68,5 +70,33 @@ pub fn note_left(cx: &impl Context, replica: &Replica) {
     if needs_older_forms(replica) {
         let end = cx.history().log.written_end();
         cx.replication().shared.older_replica_left_at.store(end, Relaxed);
+    }
+}
+
+/// Returns whether the replica of `session` applies the stream, but does not announce the
+/// capability with which Ringfort recognizes a propagated XNACK.
+pub fn is_other_product(session: &ReplicaSession) -> bool {
+    session.capabilities.psync2 && !session.rdb_only && !session.capabilities.rdb_14
+}
+
+/// Warns, once per connection, of replicas whose streams differ after this worker's recent writes.
+///
+/// Propagating XNACK itself would be exact on Redis 8.8. But Redis announces no version, and an
+/// older server would discard the whole transaction around that command.
+pub fn warn_of_inexact_streams(cx: &mut impl Context) {
+    let writes = std::mem::take(&mut cx.keyspace_mut().stats.inexact_stream_writes);
+    if writes == 0 {
+        return;
+    }
+    let replicas = cx.replication().shared.replicas().to_vec();
+    for replica in replicas {
+        if replica.awaits_stream_warning.swap(false, Relaxed) {
+            ringfort_server::warning!(
+                "Replica {} cannot apply XNACK or a trim with ACKED exactly, so the owners of its \
+                 pending entries or its max-deleted-entry-id may differ. Prefer a Ringfort replica \
+                 in a failover",
+                replica.name()
+            );
+        }
     }
 }

@@ -212,6 +212,7 @@ fn describe_replica<C: Context>(cx: &C, connection: &mut Connection<C>) -> Optio
         reads_open_slots: session.version >= READS_OPEN_SLOTS,
         takes_successors: session.version >= TAKES_SUCCESSORS,
         may_lack_field_ttls: older_replicas::may_lack_field_ttls(cx, session),
+        awaits_stream_warning: AtomicBool::new(older_replicas::is_other_product(session)),
         has_older_replica: AtomicBool::new(false),
         member: session.member,
         ticket: session.ticket,

@@ -191,6 +191,7 @@ pub fn watch_replicas(cx: &mut impl Context) {
         if is_throttling { cx.server().settings().output_replica.lowest_bytes() } else { None };
     update_may_throttle(cx, is_throttling);
     older_replicas::update(cx);
+    older_replicas::warn_of_inexact_streams(cx);
     for index in replica_connections(cx) {
         let Some(connection) = cx.server_mut().connection(index) else { continue };
         let heard_ms = connection.active_ms();

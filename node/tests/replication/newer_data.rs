@@ -302,3 +302,19 @@ fn a_full_sync_that_omits_newer_data_is_logged() {
     assert!(primary.wait_for_log(&warning));
     assert_eq!(primary.log().matches("The full sync of replica").count(), 1);
 }
+
+/// Regression: a primary names the replica whose streams differ after a write, and no other.
+#[test]
+fn stream_writes_that_redis_cannot_apply_exactly_are_logged() {
+    const WARNING: &str = "cannot apply XNACK or a trim with ACKED exactly";
+    let (_xnack, pending) = RELEASES.split_last().unwrap();
+    for write in ["XNACK s g FAIL IDS 1 1", "XTRIM s MAXLEN 0 ACKED"] {
+        let mut primary = Server::Ours(4).node();
+        let [_ours, redis] =
+            [Server::Ours(1), Server::Redis].map(|kind| replica_of(&primary, kind));
+        run_all(&primary, pending);
+        run_all(&primary, &["XACK s g 2", write]);
+        assert!(primary.wait_for_log(&format!(":{} {WARNING}", redis.port())));
+        assert_eq!(primary.log().matches(WARNING).count(), 1);
+    }
+}

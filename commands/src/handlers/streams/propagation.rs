@@ -119,6 +119,10 @@ pub(super) fn trim(keys: &mut Keys, key: &Key, plan: &TrimPlan) {
             b"MAXDELETEDID",
             deleted.as_bytes(),
         ]);
+        // Redis and Valkey ignore a MAXDELETEDID of 0-0.
+        if max_deleted_id == StreamId::MIN {
+            keys.keyspace.stats.inexact_stream_writes += 1;
+        }
     }
 }
 

@@ -135,6 +135,7 @@ fn release(
     })?;
     count_group_changes(keys, key, released.len());
     wake_readers(keys, key);
+    keys.keyspace.stats.inexact_stream_writes += released.len() as u64;
     for (id, deliveries) in &released {
         let (id, deliveries) = (id.to_string(), deliveries.to_string());
         let [consumer, min_idle] = CLAIM_MARK;
