@@ -42,6 +42,7 @@ mod undeclared_keys;
 mod upstream;
 mod upstreams;
 mod wait;
+mod warnings;
 
 use std::collections::HashSet;
 use std::io;
@@ -84,6 +85,7 @@ struct ProxyShared {
     scripts: Mutex<scripts::Scripts>,
     audience: Mutex<audience::Audience>,
     unblockings: Mutex<Vec<Arc<own_upstreams::Unblocking>>>,
+    recent_warnings: Mutex<warnings::RecentWarnings>,
     /// The values that have been fetched for commands that the proxy computes.
     fetched: Account,
     tracking: Arc<SharedTracking>,

@@ -79,6 +79,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         scripts: Default::default(),
         audience: Default::default(),
         unblockings: Default::default(),
+        recent_warnings: Default::default(),
         fetched: Default::default(),
         tracking: Arc::default(),
         hasher: ringfort_store::Hasher::new(random::seeds()),

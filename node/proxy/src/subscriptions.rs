@@ -316,6 +316,13 @@ impl Proxy {
             }
         }
         if is_wanted && !self.server.is_stopped() {
+            // Disconnecting the subscribers would tell them of the gap, but they rely on staying
+            // connected through a failover, which cannot be told from other losses at this point.
+            self.warn_about(
+                node,
+                "has no Pub/Sub connection from this proxy; subscribers miss its messages until \
+                 the proxy reconnects or another node takes over",
+            );
             self.look_again();
             self.connect_publisher(node, PAUSE_MS);
         }

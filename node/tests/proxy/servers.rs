@@ -559,3 +559,19 @@ fn a_slow_reader_makes_the_proxy_buffer_few_replies() {
         }
     }
 }
+
+/// Regression: the log tells of a gap in the messages, which the subscribers cannot notice.
+#[test]
+fn a_lost_pubsub_connection_is_logged_and_subscribers_stay() {
+    let node = Server::Redis.node();
+    let mut proxy = proxy_for_servers(&[&node], &["timeout 60000"]);
+    let mut subscriber = proxy.connect();
+    assert_eq!(subscriber.run("SUBSCRIBE news").members()[1].text(), "news");
+    let mut publisher = node.connect();
+    assert_eq!(publisher.run("CLIENT KILL TYPE pubsub"), Reply::Integer(1));
+    assert!(proxy.wait_for_log(&format!("{} has no Pub/Sub connection", node.address())));
+    eventually("the proxy subscribes again", || {
+        (publisher.run("PUBLISH news later") == Reply::Integer(1)).then_some(())
+    });
+    assert_eq!(subscriber.read().texts(), ["message", "news", "later"]);
+}
