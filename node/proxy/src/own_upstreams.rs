@@ -39,6 +39,11 @@ use super::{Client, Connection, Handle, Proxy, stream_start};
 /// commands or WATCH) open.
 const UNUSED_MS: u64 = 30_000;
 
+/// The withdrawal still goes ahead, because it loses an element only in a rare race, and failing it
+/// would break CLIENT UNBLOCK on such nodes.
+const CANNOT_UNBLOCK: &str = "refuses CLIENT ID or CLIENT UNBLOCK; allow both for the proxy's user, \
+    or Redis can lose an element that is pushed while the proxy ends a blocking command";
+
 #[derive(Default)]
 pub struct OwnUpstreams {
     /// The backend connection that each proxy client has to itself for blocking commands or WATCH,
@@ -361,6 +366,11 @@ impl Proxy {
                 let worker = self.server.handle();
                 self.server.spawn(unblock_at_node(worker, number, (index, generation), id));
             }
+            None if is_awaited && upstream.is_id_optional => {
+                let node = upstream.kind.node;
+                self.warn_about(node, CANNOT_UNBLOCK);
+                self.end_output(index, generation);
+            }
             _ => self.end_output(index, generation),
         }
     }
@@ -505,8 +515,8 @@ async fn unblock_at_node(
     id: i64,
 ) {
     let shared = Arc::clone(&worker.borrow().shared);
-    let node = usize::from(worker.borrow_mut().upstream(number).kind.node);
-    let target = shared.target(&worker.borrow().nodes[node].address, 0);
+    let node = worker.borrow_mut().upstream(number).kind.node;
+    let target = shared.target(&worker.borrow().nodes[usize::from(node)].address, 0);
     let id = id.to_string();
     let is_pending = |upstream: &Upstream| {
         upstream.state == UpstreamState::Open { index, generation } && !upstream.is_idle()
@@ -514,6 +524,9 @@ async fn unblock_at_node(
     while is_pending(worker.borrow_mut().upstream(number)) {
         let words = [&b"CLIENT"[..], b"UNBLOCK", id.as_bytes()];
         let answer = ask(&worker, &target, words, shared.backends.timeout_ms).await;
+        if answer.as_ref().is_ok_and(Value::is_error) {
+            worker.borrow().warn_about(node, CANNOT_UNBLOCK);
+        }
         // After 0, either the command or its reply is still on its way.
         if !matches!(answer, Ok(Value::Integer(0))) {
             break;

@@ -419,6 +419,23 @@ fn a_push_during_client_unblock_is_not_lost() {
     assert_eq!(operator.read(), Reply::Integer(i64::from(!is_delivered)));
 }
 
+/// Regression: the log says if a backend's permissions make ending a blocking command unsafe.
+#[test]
+fn a_backend_that_refuses_to_unblock_is_logged() {
+    for denied in ["-client|id", "-client|unblock"] {
+        let node = Server::Redis.node();
+        assert_eq!(node.connect().call(&["ACL", "SETUSER", "default", denied]), Reply::ok());
+        let mut proxy = proxy_for_servers(&[&node], &["timeout 60000"]);
+        let mut consumer = proxy.connect();
+        let id = consumer.run("CLIENT ID").integer();
+        consumer.send_command(&["BLPOP", "jobs", "0"]);
+        eventually("it blocks", || (node.info("blocked_clients") == "1").then_some(()));
+        assert_eq!(proxy.connect().run(&format!("CLIENT UNBLOCK {id}")), Reply::Integer(1));
+        assert_eq!(consumer.read(), Reply::NullArray);
+        assert!(proxy.wait_for_log("refuses CLIENT ID or CLIENT UNBLOCK"), "{denied}");
+    }
+}
+
 /// Starts a backend that answers everything but BLPOP with PONG. Returns its address, and the
 /// connections on which a BLPOP has arrived.
 fn backend_that_never_pops() -> (String, mpsc::Receiver<TcpStream>) {
