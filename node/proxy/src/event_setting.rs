@@ -1,5 +1,5 @@
-//! Gives `notify-keyspace-events` to the nodes that join a cluster or the groups. Subscribers would
-//! otherwise silently miss the events of those nodes' keys.
+//! Gives `notify-keyspace-events` to the nodes that join a cluster, a ring or the groups.
+//! Subscribers would otherwise silently miss the events of those nodes' keys.
 //!
 //! A proxy stores nothing, so it takes the value from the other nodes.
 
@@ -12,9 +12,10 @@ use ringfort_server::tasks::{join_all, sleep_ms};
 use ringfort_server::{notice, warning};
 
 use super::Handle;
+use super::backends::BackendTopology;
 use super::config::EVENTS;
 use super::routing::TopologyView;
-use super::topology::addresses;
+use super::topology::{addresses, server_address};
 
 const PERIOD_MS: u64 = 500;
 const PATIENCE_MS: u64 = 1000;
@@ -28,7 +29,9 @@ pub async fn watch(worker: Handle) {
         let nodes: Vec<Address> = match &**shared.view.current() {
             TopologyView::Cluster { ranges, .. } => addresses(ranges),
             TopologyView::Groups(primaries) => primaries.iter().flatten().cloned().collect(),
-            TopologyView::Ring(_) => return,
+            // A ring's servers are fixed, so a single one never has others to agree with.
+            TopologyView::Ring(alive) if alive.len() == 1 => return,
+            TopologyView::Ring(alive) => live_servers(&shared.backends.kind, alive),
             TopologyView::Unknown => continue,
         };
         let new: Vec<&Address> = nodes.iter().filter(|node| !known.contains(node)).collect();
@@ -50,6 +53,13 @@ pub async fn watch(worker: Handle) {
         }
         known.retain(|node| nodes.contains(node));
     }
+}
+
+/// Leaves out the ejected servers. One that returns may have restarted, so it counts as new.
+fn live_servers(topology: &BackendTopology, alive: &[bool]) -> Vec<Address> {
+    let BackendTopology::Ring { servers, .. } = topology else { return Vec::new() };
+    let live = servers.iter().zip(alive).filter(|(_, is_alive)| **is_alive);
+    live.map(|(server, _)| server_address(server)).collect()
 }
 
 async fn call(worker: &Handle, node: &Address, words: &[&[u8]]) -> Option<Value> {

@@ -592,3 +592,15 @@ fn a_lost_pubsub_connection_is_logged_and_subscribers_stay() {
     });
     assert_eq!(subscriber.read().texts(), ["message", "news", "later"]);
 }
+
+/// Regression: a server that is added to a ring raises the same keyspace events as the others.
+#[test]
+fn a_new_server_gets_the_setting_for_keyspace_events() {
+    let nodes = redis_nodes(2);
+    assert_eq!(nodes[0].connect().run("CONFIG SET notify-keyspace-events Ex"), Reply::ok());
+    let _proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    eventually("the new server has the setting", || {
+        let reply = nodes[1].connect().run("CONFIG GET notify-keyspace-events");
+        (reply.texts()[1] == "xE").then_some(())
+    });
+}
