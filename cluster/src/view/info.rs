@@ -22,6 +22,8 @@ pub struct BusStats {
     /// `bytes_sent`.
     pub published_bytes_sent: u64,
     pub published_bytes_received: u64,
+    /// The number of Pub/Sub messages that did not fit in a link's queue.
+    pub published_dropped: u64,
 }
 
 /// The names that Redis and Valkey use for message types, indexed by type number.
@@ -85,7 +87,7 @@ pub fn info(state: &ClusterState, bus: &BusStats) -> String {
     field("cluster_stats_pubsub_bytes_received", &bus.published_bytes_received);
     field("cluster_stats_module_bytes_sent", &0);
     field("cluster_stats_module_bytes_received", &0);
-    field("total_cluster_links_buffer_limit_exceeded", &0);
+    field("total_cluster_links_buffer_limit_exceeded", &bus.published_dropped);
 
     if let Health::Failed(reason) = state.health {
         field("ringfort_cluster_fail_reason", &reason_in_words(reason));

@@ -219,6 +219,9 @@ impl<D: Data> Control<D> {
             self.traffic.published_bytes_sent += bytes.len() as u64;
             link.published_bytes += bytes.len();
             link.published.push_back(bytes);
+        } else {
+            self.traffic.published_dropped += 1;
+            self.warn_of_dropped_message();
         }
         self.server.list_dirty(index);
     }

@@ -184,3 +184,17 @@ fn published_bytes_are_counted_at_both_ends() {
         (cluster_field(&mut receiver, "cluster_stats_pubsub_bytes_received") == sent).then_some(())
     });
 }
+
+/// Regression: a Pub/Sub message that does not fit in a link's queue is counted and logged.
+#[test]
+fn a_message_that_a_link_drops_is_counted_and_logged() {
+    let mut nodes = cluster(&[OURS; 2], &[]);
+    let mut sender = nodes[0].connect();
+    let message = "x".repeat(64 << 20);
+    eventually("a message is dropped", || {
+        assert_eq!(sender.call(&["PUBLISH", "news", &message]), Reply::Integer(0));
+        let dropped = cluster_field(&mut sender, "total_cluster_links_buffer_limit_exceeded");
+        (dropped != "0").then_some(())
+    });
+    assert!(nodes[0].wait_for_log("Dropping Pub/Sub messages of the cluster bus"));
+}
