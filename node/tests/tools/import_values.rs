@@ -94,3 +94,16 @@ fn verify_ignores_the_cached_count_of_a_hyperloglog() {
     target.connect().run("PFADD visitors d");
     run(&verify).is(1, &["the values differ"]);
 }
+
+/// Regression: the import says that a stream which is copied in parts loses its idempotent IDs.
+#[test]
+fn the_loss_of_idempotent_ids_is_reported() {
+    let source = OURS.node();
+    let user = "ACL SETUSER reader on >secret ~* +@all -dump";
+    run_all(&mut source.connect(), &[user, "XADD plain * a b"]);
+    let target = OURS.node();
+    let line = format!("import reader:secret@{} {} --merge", source.address(), target.address());
+    run(&line).is(0, &["Copied 1 key"]).lacks("idempotent");
+    run_all(&mut source.connect(), &["XADD once IDMP producer 1 * a b"]);
+    run(&line).is(0, &["such as \"once\", lose their idempotent IDs", "Copied 2 keys"]);
+}

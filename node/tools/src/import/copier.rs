@@ -44,6 +44,8 @@ pub struct Copier {
     pub ledger: Ledger,
     /// Whether the last batch had only short strings. Asking for the types then is a waste.
     expects_strings: bool,
+    /// An import that follows copies a stream after each change, so it must not warn each time.
+    has_warned_of_ids: bool,
 }
 
 impl Copier {
@@ -56,6 +58,7 @@ impl Copier {
         let quirks = Quirks::of_source(&mut source, conversions)?;
         Ok(Copier {
             expects_strings: false,
+            has_warned_of_ids: false,
             source,
             target,
             quirks,
@@ -228,6 +231,15 @@ impl Copier {
                 match part {
                     Part::Begin(_) => self.ledger.forget(database, &keys[*at]),
                     Part::End(expire_at) => self.ledger.record(database, &keys[*at], *expire_at),
+                    Part::UnreadableIds if !self.has_warned_of_ids => {
+                        self.has_warned_of_ids = true;
+                        note(format!(
+                            "Warning: streams that are copied in parts, such as {}, lose their \
+                             idempotent IDs, so the target would add a retried XADD again. Let \
+                             producers finish their retries before they switch to the target",
+                            quoted(&keys[*at])
+                        ));
+                    }
                     _ => {}
                 }
             }

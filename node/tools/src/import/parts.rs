@@ -48,6 +48,8 @@ pub enum Part {
     FieldExpiry { field: Vec<u8>, at: i64, is_exact: bool },
     /// The DUMP payload of a type that only a module can read.
     Payload(Vec<u8>),
+    /// The stream has IDs of idempotent messages, which no command but DUMP can read.
+    UnreadableIds,
     /// The end of a value, with its expiry time in Unix milliseconds.
     End(Option<i64>),
     /// The value cannot be read, for this reason.
@@ -63,7 +65,7 @@ impl Part {
                 words.iter().map(Vec::len).sum()
             }
             Part::FieldExpiry { field, .. } => field.len(),
-            Part::Begin(_) | Part::End(_) | Part::Failed(_) => 0,
+            Part::Begin(_) | Part::UnreadableIds | Part::End(_) | Part::Failed(_) => 0,
         }
     }
 }

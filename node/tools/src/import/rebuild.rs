@@ -117,7 +117,7 @@ impl<'a> Rebuild<'a> {
             Part::End(Some(at)) => {
                 writes.push(key, &[b"PEXPIREAT", key, at.to_string().as_bytes()])
             }
-            Part::End(None) => {}
+            Part::UnreadableIds | Part::End(None) => {}
             Part::Failed(reason) => _ = self.failures.insert(key_index, reason.clone()),
         }
     }

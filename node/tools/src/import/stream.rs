@@ -1,6 +1,6 @@
 //! Reads a stream in parts, as the commands that rebuild it with its consumer groups.
 //!
-//! No command sets a consumer's idle time or the IDs of idempotent producers, so those are lost.
+//! No command sets a consumer's idle time or lists the IDs of idempotent messages, so those are lost.
 
 use std::collections::BTreeSet;
 
@@ -49,6 +49,9 @@ pub(super) async fn read(reader: &KeyReader<'_>) -> Result<(), Refusal> {
     // Later entries are left out, so that the parts agree with each other.
     let last = field(&info, "last-generated-id").and_then(parse_id).ok_or_else(malformed)?;
     let (groups, pending) = read_groups(reader, last).await?;
+    if field(&info, "iids-tracked").and_then(integer).is_some_and(|count| count > 0) {
+        reader.emit(Part::UnreadableIds);
+    }
     // This creates the stream even if it has no entries.
     reader.command("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
     reader.command("XGROUP DESTROY", &[b""]);
