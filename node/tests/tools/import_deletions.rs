@@ -121,3 +121,24 @@ fn verify_needs_two_different_databases() {
     run(&format!("import {address}/0 {address}/1 --verify")).is(0, &[]);
     run(&format!("{} --verify", import(&primary, &replica))).is(0, &[]);
 }
+
+/// Regression: a partly copied key does not stay if the source deletes it during an interruption.
+#[test]
+fn a_resumed_import_leaves_no_partly_copied_key() {
+    for is_deleted in [true, false] {
+        let source = [Server::Redis.node()];
+        let target = [OURS.node()];
+        write_lines(&source, ["SET small 1", "SETRANGE large 30000000 x"].map(String::from));
+        let directory = CheckDirectory::new();
+        let line = import(&source[0], &target[0]);
+        let mut tool = spawn_in(&directory, &format!("{line} --bandwidth 1"));
+        await_keys(&target[0], 2);
+        tool.signal(libc::SIGKILL);
+        tool.wait();
+        if is_deleted {
+            source[0].connect().run("DEL large");
+        }
+        run_in(&directory, &line).is(0, &["Resuming after"]);
+        assert_same_contents(&source, &target);
+    }
+}

@@ -9,6 +9,7 @@ use ringfort_client::terminal::quoted;
 use ringfort_client::text;
 use ringfort_resp::Value;
 
+use super::fragments::Fragments;
 use super::ledger::{Ledger, missing_from};
 use super::parts::{self, Part, SIZE_SAMPLES};
 use super::quirks::{Conversions, Quirks};
@@ -42,6 +43,7 @@ pub struct Copier {
     /// The keys that were copied since the caller last took them, if it has asked for that.
     pub copied: Option<BTreeSet<Key>>,
     pub ledger: Ledger,
+    pub fragments: Fragments,
     /// Whether the last batch had only short strings. Asking for the types then is a waste.
     expects_strings: bool,
     /// An import that follows copies a stream after each change, so it must not warn each time.
@@ -68,6 +70,7 @@ impl Copier {
             streams: None,
             copied: None,
             ledger: Ledger::default(),
+            fragments: Fragments::default(),
         })
     }
 
@@ -243,9 +246,12 @@ impl Copier {
                     _ => {}
                 }
             }
+            self.fragments.record(database, rebuild.incomplete_during(&parts))?;
             rebuild.write(&mut self.target, &mut self.throttle, &parts)
         })?;
-        for (at, reason) in rebuild.finish(&mut self.target)? {
+        let failures = rebuild.finish(&mut self.target)?;
+        self.fragments.record(database, std::iter::empty())?;
+        for (at, reason) in failures {
             let key = &keys[at];
             note(format!("Cannot copy the key {} of database {database}: {reason}", quoted(key)));
             self.failed.insert((database, key.clone()));

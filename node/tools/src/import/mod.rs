@@ -6,6 +6,7 @@ mod digest;
 mod event_classes;
 mod events;
 mod follower;
+mod fragments;
 mod identity;
 mod json;
 mod ledger;

@@ -27,6 +27,8 @@ struct KeyState {
     needs_unlink: bool,
     /// Whether the target's former value is gone, so that a failure leaves a fragment.
     is_replaced: bool,
+    /// Whether the target has been sent the last part.
+    is_complete: bool,
 }
 
 /// The part that a command was made from.
@@ -41,6 +43,18 @@ impl<'a> Rebuild<'a> {
     pub fn new(database: u32, keys: &'a [Vec<u8>]) -> Rebuild<'a> {
         let states = vec![KeyState::default(); keys.len()];
         Rebuild { database, keys, states, failures: BTreeMap::new() }
+    }
+
+    /// Returns the keys that may be incomplete on the target until `parts` have been written.
+    pub fn incomplete_during(&self, parts: &[(usize, Part)]) -> impl Iterator<Item = &[u8]> {
+        let mut are_incomplete: Vec<bool> =
+            self.states.iter().map(|state| state.is_replaced && !state.is_complete).collect();
+        for (key_index, part) in parts {
+            are_incomplete[*key_index] |=
+                matches!(part, Part::Bytes(_) | Part::Elements { .. } | Part::Command { .. });
+        }
+        let keys = self.keys.iter().zip(are_incomplete);
+        keys.filter(|(_, is_incomplete)| *is_incomplete).map(|(key, _)| key.as_slice())
     }
 
     /// Writes one round's parts, each of which comes with the index of its key.
@@ -95,8 +109,9 @@ impl<'a> Rebuild<'a> {
         let starts_value = !matches!(part, Part::Begin(_) | Part::Payload(_) | Part::Failed(_));
         if starts_value && state.needs_unlink {
             writes.push(key, &[b"UNLINK", key]);
-            *state = KeyState { needs_unlink: false, is_replaced: true };
+            *state = KeyState { needs_unlink: false, is_replaced: true, is_complete: false };
         }
+        state.is_complete |= matches!(part, Part::End(_));
         match part {
             Part::Begin(type_name) if type_name == "none" => writes.push(key, &[b"UNLINK", key]),
             Part::Begin(_) => state.needs_unlink = true,

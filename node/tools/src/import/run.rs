@@ -15,6 +15,7 @@ use signal_hook::flag;
 
 use super::copier::Copier;
 use super::follower::Follower;
+use super::fragments::Fragments;
 use super::identity::{DataSet, check_distinct};
 use super::scan::Scan;
 use super::state::State;
@@ -66,6 +67,9 @@ impl Import<'_> {
             registered.expect("these signals can be handled");
         }
         self.copier.failed = self.state.failed.clone();
+        // Following would write the file for each change, and it prunes the target when it resumes.
+        let state_file = (!self.follows).then(|| self.state_file.to_owned());
+        self.copier.fragments = Fragments::new(self.state.fragments.clone(), state_file);
         let (mut failures, mut furthest) = (0, 0);
         let summary = loop {
             let outcome = self
@@ -120,6 +124,7 @@ impl Import<'_> {
         copier.failed = self.state.failed.clone();
         // Writes that the target had not confirmed are in it too, but the next scan repeats those.
         copier.ledger = std::mem::take(&mut self.copier.ledger);
+        copier.fragments = std::mem::take(&mut self.copier.fragments);
         self.copier = copier;
         Ok(())
     }
@@ -130,7 +135,11 @@ impl Import<'_> {
         let source = DataSet::of(&mut self.copier.source)?;
         let target = DataSet::of(&mut self.copier.target)?;
         let is_same_source = self.state.is_from(&source);
-        let are_same = is_same_source && self.state.is_to(&target);
+        let is_same_target = self.state.is_to(&target);
+        if !is_same_target {
+            self.copier.fragments.forget();
+        }
+        let are_same = is_same_source && is_same_target;
         if !are_same && !self.mirrors && !self.state.is_merged {
             let extra = self.copier.count_extra_keys(&mut |_| Ok(()))?;
             if extra > 0 {
@@ -194,6 +203,7 @@ impl Import<'_> {
                 Scan::begin(&mut self.copier.source)?
             }
         };
+        self.copier.fragments.delete(&mut self.copier.target)?;
         self.save(Some(&scan))?;
         self.copier.copy_libraries(self.prunes, &self.state.own_libraries)?;
         self.copy_definitions()?;
@@ -275,6 +285,7 @@ impl Import<'_> {
         // Events are lost while an import is interrupted, so one that follows cannot resume a scan.
         self.state.scan = scan.filter(|_| !self.follows).cloned();
         self.state.failed = self.copier.failed.clone();
+        self.state.fragments = self.copier.fragments.keys().clone();
         self.state.save(self.state_file)
     }
 

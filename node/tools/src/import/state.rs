@@ -33,6 +33,9 @@ pub struct State {
     /// The data sets that were copied from and to. The files of earlier releases lack them.
     pub source_data: Option<DataSet>,
     pub target_data: Option<DataSet>,
+    /// The keys of which the target may have only some parts.
+    #[serde(default)]
+    pub fragments: BTreeSet<Key>,
 }
 
 fn name_of(endpoint: &Endpoint) -> String {
@@ -90,6 +93,14 @@ impl State {
             )));
         }
         Ok(Some(state))
+    }
+
+    /// Changes only the fragments in the file, whose scan must stay before the batch in progress.
+    pub fn save_fragments(path: &Path, fragments: &BTreeSet<Key>) -> Result<()> {
+        let read = || -> io::Result<State> { Ok(serde_json::from_slice(&std::fs::read(path)?)?) };
+        let mut state = read().map_err(|error| Error::of_file(path, &error))?;
+        state.fragments.clone_from(fragments);
+        state.save(path)
     }
 
     pub fn save(&self, path: &Path) -> Result<()> {
