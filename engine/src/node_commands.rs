@@ -16,6 +16,7 @@ pub fn start<N: Node>(
     which: NodeCommand,
     command: &Command,
 ) -> Flow {
+    // These commands have no keys, but cluster mode forbids them, which `check_slots` enforces.
     if matches!(which, NodeCommand::Swapdb | NodeCommand::Replicaof | NodeCommand::Failover)
         && let Err(error) =
             worker.check_slots(std::iter::once(*command), connection.session().caller)
@@ -24,12 +25,13 @@ pub fn start<N: Node>(
     }
     let command = OwnedCommand::from(*command);
 
-    // As for every write, invalidations of its changes are sent after its reply.
+    // As for every write, the CLIENT TRACKING invalidations of its changes follow its reply.
     if command.spec.flags.contains(Flags::WRITE) {
         connection.hold_invalidations();
     }
     worker.start_task(index, connection, move |client| async move {
         let reply = run(client.clone(), which, command).await;
+        // If a failover may undo the command, an UNCOMMITTED error replaces its reply.
         client.uncommitted_error().unwrap_or(reply)
     })
 }
@@ -44,8 +46,12 @@ pub async fn run<N: Node>(client: Client<N>, which: NodeCommand, command: OwnedC
     let (reply, failed) = match result {
         Ok(reply) => (reply, false),
         Err(error) => {
+            // The command came from this node's primary or its AOF. The node must learn of the
+            // failure, because it may have to end the link or the load.
             if client.caller.is_primary && !client.caller.is_script {
                 let note = |worker: &mut Worker<N>| worker.note_primary_error(command.spec, &error);
+                // Inside a transaction or script, handling the error must not log writes or serve
+                // blocked clients before that ends.
                 match client.inside {
                     true => worker.borrow_mut().as_part_of_unit(note),
                     false => note(&mut worker.borrow_mut()),

@@ -1,10 +1,11 @@
-//! Addresses of monitored processes, and a cache of host names that the caller has resolved.
+//! Addresses of monitored processes, and a cache of resolved host names. The sentinel's state
+//! machine does no I/O, so its caller performs the lookups and reports their results.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The address of a data node or sentinel. Compare two with [`NameCache::are_same`], because a name
-/// and an IP address may mean the same process.
+/// The address of a data node (a primary or replica) or a sentinel. Compare two with
+/// [`NameCache::are_same`], because a name and an IP address may mean the same process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     /// The host of a data node or sentinel: an IP address in canonical form, or a host name as
@@ -34,8 +35,8 @@ pub(super) fn name_age_ms(is_connected: bool) -> u64 {
 /// whether a lookup is running.
 #[derive(Debug, Default)]
 struct ResolvedName {
-    /// The IP address that a host name last resolved to, or `None` if it never has. It is kept if a
-    /// later lookup fails, until another name resolves to it.
+    /// The IP address that a host name last resolved to, if any. It is kept if a later lookup
+    /// fails, until another name resolves to it.
     ip: Option<String>,
     has_failed: bool,
     is_being_looked_up: bool,
@@ -56,7 +57,8 @@ pub fn is_ip(host: &str) -> bool {
 }
 
 impl NameCache {
-    /// Returns the IP address of `host`, or `None` if it is a name that has never been resolved.
+    /// Returns the IP address of `host`, or `None` if it is a name without a cached address: it has
+    /// never resolved, or it has stopped resolving and another name has taken its address.
     pub fn ip<'a>(&'a self, host: &'a str) -> Option<&'a str> {
         if is_ip(host) {
             return Some(host);

@@ -1,5 +1,8 @@
 //! SENTINEL and its subcommands. SET, CONFIG and DEBUG are in `settings`.
 //!
+//! `Machine` is the sentinel's state machine, and its field `own` is this sentinel's own state. It
+//! does no I/O: it queues actions, such as saving the configuration, for its caller to perform.
+//!
 //! Replies and error messages match Valkey 9.1, which matches Redis except for newer subcommands.
 
 use ringfort_resp::Reply;
@@ -133,11 +136,15 @@ impl Machine {
         let is_meant =
             |primary: &&mut Primary| own.names.are_same(&primary.process.address, &address);
         let primary = self.primaries.values_mut().find(is_meant);
+        // After a long pause of this process (TILT mode), its timeouts prove nothing. So it reports
+        // no primary as down.
         let is_tilted = own.tilt.since_ms.is_some();
         let is_down = primary.as_ref().is_some_and(|primary| primary.process.down_ms.is_some());
         let candidate = text(args.at(5));
         let epoch = u64::try_from(epoch).unwrap_or(0);
         let vote = match primary {
+            // `*` requests no vote. The candidate's ID is untrusted, so it must be safe to write as
+            // one field of a line.
             Some(primary) if candidate != "*" && is_plain(&candidate) => {
                 primary.vote(own, epoch, &candidate)
             }
@@ -183,6 +190,7 @@ impl Machine {
             4 => return Err(Error::new("ERR Unknown failover option specified")),
             _ => return Err(Error::arity("sentinel|failover")),
         };
+        // `fails_over` is `None` if the primary's INFO has no `master_failover_state`.
         if kind == FailoverKind::Coordinated && primary.process.info.fails_over.is_none() {
             return Err(Error::new("NOGOODPRIMARY Primary does not support FAILOVER command"));
         }
@@ -196,6 +204,7 @@ impl Machine {
         own.out
             .log(Level::Notice, format!("Starting a failover of '{name}' at a client's request"));
         primary.start_failover(own, kind);
+        // Advance the failover at once, without waiting for the next tick.
         act(primary, own);
         reply.ok();
         Ok(())

@@ -1,4 +1,8 @@
 //! Applies a [`Plan`] on several workers, while all of its stripes are locked.
+//!
+//! A plan is a part of the replication stream, split into partitions. Each stripe (a group of slots
+//! with one lock) is in one partition, so a key's commands keep their order. The **planner** is the
+//! worker that splits the stream, and its **helpers** each apply one partition.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,8 +36,9 @@ pub fn is_order_free(cx: &impl Context) -> bool {
     let config = &cx.config().replication;
     !cx.has_monitors()
         && keyspace.settings.notify.is_empty()
+        // Only a primary with an active log propagates the writes that it runs.
         && !keyspace.propagated.enabled
-        // A helper applies its partition in one step, so it cannot wait for a cold value.
+        // A helper applies its partition in one step, so it cannot wait for a value on disk.
         && cx.cold_reads().is_none()
         && (settings.maxmemory == 0 || settings.replica_ignores_maxmemory)
         && config.propagation_error_behavior == PropagationError::Ignore
@@ -53,8 +58,8 @@ fn helpers<C: Context>(cx: &C) -> impl Iterator<Item = usize> + use<C> {
     (0..cx.workers()).filter(move |id| *id != planner).take(HELPERS_MAX)
 }
 
-/// Applies `plan`, whose stripes are `locked`. An error becomes this worker's
-/// [pending one](crate::errors::take_fatal).
+/// Applies `plan`, whose stripes are `locked`. An error that must end the stream becomes this
+/// worker's [pending one](crate::errors::take_fatal).
 pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard) {
     let parked_ref = locked.parked_ref();
     let commands = plan.commands;
@@ -64,7 +69,7 @@ pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard
     cx.borrow().stream().shared.parallel_commands.fetch_add(commands, Relaxed);
     let own = async {
         // The helpers have their messages by this point. A sleeping one would not be woken until
-        // this iteration ends, after this worker's own partition, so wake them first.
+        // this event loop iteration ends, after this worker's own partition, so wake them first.
         let cx = &mut *cx.borrow_mut();
         helpers(cx).for_each(|id| cx.waker_of(id).wake());
         if !plan.has_own_partition {
@@ -84,8 +89,9 @@ pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard
     let (theirs, own) = futures_util::future::join(theirs, own).await;
     if let Some(failure) = theirs.into_iter().flatten().next().or(own) {
         note_failed_plan(&mut *cx.borrow_mut(), failure, commands);
-        // A read that was admitted before the failure may not have reached its lock yet. It would
-        // see the half-applied plan once the stripes are unlocked, so wait for every worker.
+        // A read that passed its checks before the failure may not have reached its lock yet. It
+        // would see the half-applied plan once the stripes are unlocked, so wait for every worker:
+        // each answers this empty message only between two commands.
         on_all_workers(cx, |_| ()).await;
     }
 }
@@ -101,7 +107,9 @@ fn apply_partition(
     let mut batch = Batch::default();
     let mut prepared = Vec::new();
     let mut reply = Vec::new();
+    // Servers evaluate some writes differently, so follow the one that produced the stream.
     adopt_dialect(cx);
+    // The planner's task holds the locks. This worker uses only its partition's stripes.
     cx.inside(&parked_ref.filter(|stripe| plan.partition_of(stripe) == partition), |cx| {
         for run in &plan.partitions[partition] {
             let context = CommandContext::of_node(run.database, now);

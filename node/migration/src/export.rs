@@ -1,9 +1,9 @@
 //! The state of a slot export that all workers share, and the limit on its queues.
 //!
 //! Writes to keys that have already been sent are queued for the target. While the target answers,
-//! [`backlog`](crate::backlog) keeps the queues short. When it does not, they grow up to the
-//! replica class of `client-output-buffer-limit`, and then the export fails. The source still has
-//! every key, so nothing is lost.
+//! [`backlog`](crate::backlog) keeps the queues short by delaying clients' writes. When it does
+//! not, they grow up to the replica class of `client-output-buffer-limit`, and then the export
+//! fails. The source still has every key, so nothing is lost.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,7 +15,8 @@ use ringfort_server::outgoing::OutgoingError;
 
 use crate::HELD_BYTES_MIN;
 
-/// The target of a slot migration counts as stalled if it has not answered for this long.
+/// The target of a slot migration counts as stalled if it has not answered for this long. A stalled
+/// target delays no writes. The stall itself fails the export only if it blocks the tier.
 const STALL_MS: u64 = 500;
 
 /// The reason why a slot export has failed, as CLUSTER GETSLOTMIGRATIONS shows it.
@@ -32,13 +33,14 @@ pub(super) enum ExportError {
     /// The target's error reply.
     #[error("{0}")]
     Refused(String),
-    /// The error of a read from the tier.
+    /// The error of a read from the tier, which keeps cold values on disk.
     #[error("{0}")]
     Unreadable(String),
     #[error("The target has stalled, and the values queued for it leave the tier no room")]
     BlocksTier,
     #[error("The target does not support this slot migration protocol")]
     Unsupported,
+    /// The export did not finish while writes were paused for the handover.
     #[error("Timed out before streaming completed")]
     PauseExpired,
     #[error("The source's synchronous replicas did not confirm its writes")]
@@ -52,8 +54,9 @@ pub(super) enum ExportError {
 
 /// The state of one outgoing slot migration that all workers share.
 pub struct Export {
-    /// The outgoing queues of a slot migration, one per worker. Each worker scans the slots that it
-    /// owns, and a worker that changes keys reports the change to all queues.
+    /// The outgoing queues of a slot migration, one per worker. Each worker scans the slots of the
+    /// stripes that it owns. Any worker may write to any stripe, so it reports its changes to all
+    /// queues.
     pub(super) exporters: Box<[Mutex<SlotExporter>]>,
     /// When the target of the slot migration last answered, in monotonic milliseconds, or 0.
     answered_ms: AtomicU64,
@@ -92,7 +95,8 @@ impl Export {
         self.exporters.iter().map(|exporter| lock(exporter).backlog_bytes()).sum()
     }
 
-    /// Whether more than one part is queued for some worker of the target.
+    /// Whether more than one part is queued for some worker of the target. A part is a batch of
+    /// commands that such a worker runs at a time.
     pub(super) fn has_backlog(&self) -> bool {
         self.exporters.iter().any(|exporter| lock(exporter).backlog_cost() > 0)
     }
@@ -116,6 +120,7 @@ impl Export {
         }
     }
 
+    /// Fails the export at the output buffer limit whose `kind` is "hard" or "soft".
     #[cold]
     pub(super) fn fail_at_limit(&self, kind: &'static str, limit_bytes: usize) {
         self.fail(ExportError::OverLimit { kind, limit_bytes });

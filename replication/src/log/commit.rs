@@ -1,8 +1,11 @@
 //! The log's committed end offset, which concurrent appends advance in the order of their ranges.
+//! Committed means that all bytes before the offset are written and may be read, not that a replica
+//! or a disk has them.
 //!
 //! An append normally finds the end at the start of its range. If an earlier one is still copying,
-//! or has been preempted, it **defers** its range: the earlier one commits both. So no append waits
-//! for another. Only a caller that needs to read all finished appends waits.
+//! or has been preempted, the later one spins briefly and then **defers** its range: the earlier
+//! one commits both. So no append waits for another to finish. Only a caller that needs to read all
+//! finished appends waits.
 //!
 //! This file is compiled twice: with std's primitives for production, and with loom's in `model`.
 
@@ -47,14 +50,16 @@ impl CommittedEnd {
     #[cold]
     fn wait_for(&self, offset: u64) -> u64 {
         let mut deferred = self.lock();
-        // The log may start again at a lower offset meanwhile.
+        // After a `reset` to a lower offset, the end may never reach `offset`. So also stop when no
+        // range is deferred.
         while self.get() < offset && !deferred.is_empty() {
             deferred = self.advanced.wait(deferred).unwrap_or_else(PoisonError::into_inner);
         }
         self.get()
     }
 
-    /// Moves the end to the start of a new chain. No append may be in progress.
+    /// Moves the end to the start of a new chain, the list of blocks that holds the log's bytes. No
+    /// append may be in progress.
     pub(super) fn reset(&self, offset: u64) {
         let _deferred = self.lock();
         self.deferred_end.store(0, Ordering::Release);
@@ -68,8 +73,9 @@ impl CommittedEnd {
             return self.defer(range);
         }
         self.offset.store(range.end, Ordering::Release);
-        // A deferring append stores `deferred_end`, fences and loads the end. So at least one of
-        // the two sees the other's store.
+        // If this append and a deferring one missed each other's stores, neither would commit the
+        // deferred range. That one stores `deferred_end`, fences and loads the end, so at least one
+        // of them sees the other's store.
         fence(Ordering::SeqCst);
         if self.deferred_end.load(Ordering::Relaxed) > range.end {
             self.advance(&mut self.lock());

@@ -2,8 +2,9 @@
 //!
 //! [`Reader::push`] accepts bytes in chunks of any size. [`Reader::next`] returns one item at a
 //! time, borrowed from the reader's buffer. A large value is built while it arrives, so the buffer
-//! holds only the last chunk and one incomplete element, or up to 8 MB of a string. `push`
-//! allocates only that buffer, and `next` allocates the values.
+//! holds only the last chunk and one incomplete element, or up to 8 MB of a long string, whose
+//! declared length is not trusted until a part has arrived. `push` allocates only that buffer and
+//! `next` allocates the values, so a caller can account for them separately.
 //!
 //! The buffer is contiguous. Consumed bytes stay at its front until they are at least half of it.
 //! The checksum is computed over consumed bytes, in chunks that are still in the CPU cache.
@@ -57,7 +58,8 @@ impl Sum {
 }
 
 impl Reader {
-    /// Creates an RDB reader that builds collections with `builder`.
+    /// Creates an RDB reader that builds collections with the hasher and encoding limits in
+    /// `builder`.
     pub fn new(builder: DecodeContext) -> Self {
         Reader {
             builder,
@@ -79,7 +81,8 @@ impl Reader {
     }
 
     /// Creates a reader for an RDB that [`Reader::validating`] has accepted. It merges the
-    /// duplicate elements that validation has missed, instead of failing.
+    /// duplicate elements that validation has missed, instead of failing, because the node has
+    /// discarded its old data by then.
     pub fn after_validation(builder: DecodeContext) -> Self {
         Reader { parser: RdbParser::after_validation(), ..Reader::new(builder) }
     }
@@ -114,6 +117,7 @@ impl Reader {
                 self.sum.count(&self.buffer, self.at);
             }
             let start = self.at;
+            // The fast path, for a complete entry with a short, verbatim key and string value.
             if let Some(plain) = self.parser.plain_entry(&self.buffer[start..]) {
                 self.at += plain.bytes;
                 self.needs = 1;
@@ -127,6 +131,8 @@ impl Reader {
             let step = match self.parser.step(&mut input, &self.builder) {
                 Ok(step) => step,
                 Err(ParseStop::CutShort { needs }) => {
+                    // The parser has consumed the elements before the checkpoint, and resumes
+                    // there.
                     self.at = input.checkpoint() - self.dropped;
                     self.needs = needs - input.checkpoint();
                     return Ok(None);
@@ -143,6 +149,7 @@ impl Reader {
                 ParsedStep::Item(item) => return Ok(Some(item)),
                 ParsedStep::Passed => {}
                 ParsedStep::End { checksum } => {
+                    // The checksum includes the one-byte end opcode. A stored 0 is not checked.
                     self.sum.count(&self.buffer, start + 1);
                     let outcome = match checksum {
                         Some(stored) if stored != 0 && stored != self.sum.checksum => {

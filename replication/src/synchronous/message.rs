@@ -1,5 +1,11 @@
 //! What members tell each other: requests and replies, the ticket in a replica's handshake, records
 //! in the replication log, and their summary in a snapshot.
+//!
+//! The members are the primary and the replicas of a shard with synchronous replication. Rule
+//! numbers refer to `replication/model/README.md`.
+//!
+//! A message is encoded as words separated by spaces. In `fields_in_order!`, the fields after the
+//! semicolon are those that earlier releases do not write.
 
 use std::sync::Arc;
 
@@ -26,7 +32,8 @@ fields_in_order!(Request: from, shard, ask);
 pub enum Ask {
     /// Asks for a [`Report`], without any effect.
     Status,
-    /// An elected primary asks for a read lease, and then for the [`Report`] (rule 19). Earlier
+    /// An elected primary asks for a read lease, and then for the [`Report`] (rule 19). Leases from
+    /// a quorum assure it that no successor has been elected, so that it can answer reads. Earlier
     /// releases take it for [`Ask::Status`].
     Heartbeat(Heartbeat),
     /// Asks the member to reject all older terms, and then for its [`Report`] (rule 8).
@@ -39,7 +46,8 @@ pub enum Ask {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     pub term: Term,
-    /// The primary's own address. The receiver fills in an unknown host.
+    /// The primary's own address. If the sender does not know its host, the receiver takes it from
+    /// the connection.
     pub address: Address,
     /// False if another member should replace the primary.
     pub is_available: bool,
@@ -51,13 +59,15 @@ fields_in_order!(Heartbeat: term, address, is_available);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
     pub term: Term,
-    /// The replica's own address. The receiver fills in an unknown host.
+    /// The replica's own address. If the sender does not know its host, the receiver takes it from
+    /// the connection.
     pub address: Address,
     /// The address at which the replica has reached the receiver.
     pub primary: Address,
     /// The sender was the primary, and asks the receiver to take over (FAILOVER).
     pub asks_takeover: bool,
-    /// The replica's membership, from which a wiped primary learns whom to ask for the data.
+    /// The replica's membership, from which a primary that has lost its stored state learns whom to
+    /// ask for the data.
     pub membership: Option<Membership>,
 }
 
@@ -86,7 +96,8 @@ impl Words for Ask {
 /// The answer to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Answers a status request. It is a promise if its term is the requested one.
+    /// The member's state. In answer to `Ask::Promise`, it is a promise if its term is the
+    /// requested one.
     Report(Report),
     /// The replica may follow this primary. `serial` is that of the primary's latest record.
     Joined { shard: ShardId, term: Term, serial: u64 },
@@ -151,6 +162,7 @@ pub struct Report {
     pub activity: Activity,
     /// Whether the member has everything that it ever acknowledged (rule 15).
     pub is_complete: bool,
+    /// The term of the last primary whose log the member has taken over. `term` may be later.
     pub log_term: Term,
     pub replid: Replid,
     pub offset: u64,
@@ -239,7 +251,8 @@ impl Words for Activity {
 pub struct Ticket {
     pub id: MemberId,
     pub term: Term,
-    /// The sender is a candidate that fetches the best log (rule 10).
+    /// The sender is a candidate that fetches the best log: the one with the highest log term, and
+    /// then the highest offset (rules 9 and 10).
     pub is_fetch: bool,
 }
 
@@ -248,8 +261,8 @@ fields_in_order!(Ticket: id, term, is_fetch);
 /// A log entry that sets the log term and the membership of each node that applies it.
 ///
 /// A primary appends one at the start of its term, for each change of the membership or the slots,
-/// and for each replica that connects. It is the argument of a `REPLCONF GETACK`, which other
-/// servers ignore.
+/// and for each replica that connects. It is the argument of a `REPLCONF GETACK`, and other servers
+/// ignore that argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub term: Term,

@@ -1,5 +1,9 @@
 //! Model-checks the stripe lock with loom: all interleavings of workers that lock a stripe, park it
 //! for a task, wait for it, and read it without the lock.
+//!
+//! A stripe is a group of slots with one lock. To **park** a lock is to keep it for a task across
+//! awaits; no thread is parked. A read without the lock is **validated** if the stripe's version (a
+//! seqlock) is the same before and after it.
 
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
@@ -129,8 +133,9 @@ fn the_wake_up_reaches_the_next_waiter() {
     });
 }
 
-/// The woken worker parks the lock. The second waiter may be able to run on unlocked keys, so it
-/// must learn of that before the release, also if a third worker begins to wait meanwhile.
+/// The woken worker parks the lock. A task may lock only some keys of a parked stripe, and the
+/// second waiter may need others. So it must be woken by the parking, not only by the release, also
+/// if a third worker begins to wait meanwhile.
 #[test]
 fn parking_reaches_a_waiter_that_has_not_been_woken() {
     loom::model(|| {
@@ -194,7 +199,8 @@ fn holder_that_changes_nothing_does_not_disturb_reads() {
 }
 
 /// The writer frees an entry while its bucket still points to it, as a resize does. A reader that
-/// has found the stripe unchanged under an epoch guard never uses the freed entry.
+/// has found the stripe unchanged under an epoch guard never uses the freed entry. The guard lasts
+/// from `counter.begin()` to `counter.end()`, and `bucket` is 0 while it points to the entry.
 #[test]
 fn entry_is_not_freed_while_being_read() {
     loom::model(|| {

@@ -1,11 +1,17 @@
 //! The AOF directory and its manifest. File operations here block, so they must not run on a
 //! worker.
 //!
-//! A file is deleted only if it is provably obsolete: a manifest lists it as history, or the
-//! journal of a rewrite names it and no manifest does. New files get names that hold no data.
+//! The manifest lists a **base** file, the **incremental** files with the later commands, and as
+//! **history** the files that a rewrite has replaced. A rewrite's **journal** lists the files that
+//! it is creating, so that they can be deleted after a crash.
 //!
-//! A node locks the AOF before it first loads or writes it. The lock outlasts `appendonly no`,
-//! because a later rewrite deletes the files that the node knows.
+//! A file is deleted only if it is provably obsolete: a manifest lists it as history, or the
+//! journal of a rewrite names it and no manifest does. A new file never takes the name of a
+//! non-empty one.
+//!
+//! A node locks the AOF before it first loads or writes it. A rewrite deletes the files that the
+//! node has loaded or written, which would lose data if another process had added to them. So the
+//! node keeps the lock even after `appendonly no`.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -91,7 +97,8 @@ impl AofDirectory {
         self.layout.path(name)
     }
 
-    /// Returns the path of an existing manifest or legacy AOF, for callers that will not load it.
+    /// Returns the path of an existing manifest or legacy (single-file) AOF, so that a node that
+    /// starts with `appendonly no` can warn that it is not loaded.
     pub fn found(&self) -> Option<PathBuf> {
         let paths = [self.layout.manifest_path(), self.layout.legacy_path.clone()];
         paths.into_iter().find(|path| path.exists())
@@ -126,8 +133,9 @@ impl AofDirectory {
         }
     }
 
-    /// Moves a legacy single-file AOF into a new directory as its base. After a crash, startup
-    /// repeats this.
+    /// Moves a legacy single-file AOF into a new directory as its base. The manifest is written
+    /// first. If a crash prevents the move, the next startup finds the base missing and repeats
+    /// both steps.
     fn migrate_legacy_file(&self) -> Result<Manifest, PersistenceError> {
         let AofLayout { directory, file, legacy_path } = &self.layout;
         let manifest = Manifest::of_single_file(file);
@@ -178,7 +186,7 @@ impl AofDirectory {
     }
 
     /// Creates an incremental AOF file. An empty file with that name is unlinked, not reused: the
-    /// thread of a closed appender may still write to it.
+    /// background thread that wrote an earlier AOF may still have it open and write to it.
     pub fn create(&self, increment: &ManifestEntry) -> io::Result<File> {
         self.make()?;
         if !self.layout.holds_data(&increment.name) {
