@@ -140,7 +140,7 @@ pub trait Node: Sized + 'static {
     fn before_command(
         worker: &mut Worker<Self>,
         index: ConnectionId,
-        connection: &Connection<Self>,
+        connection: &mut Connection<Self>,
         command: &Command,
         prepared: &Prepared,
     ) -> Option<Flow>;

@@ -13,7 +13,8 @@
 pub enum Until {
     /// A write on a synchronous primary. Its commit turns this into [`Until::Written`].
     WrittenAndCommitted { deadline_ms: u64 },
-    /// A write that is committed, or needs no quorum.
+    /// A write that is committed, or needs no quorum. With `appendfsync always` and no quorum, also
+    /// a read.
     Written,
     /// A read or a keyspace event that reveals an uncommitted write.
     Committed { deadline_ms: u64 },

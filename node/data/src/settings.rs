@@ -58,6 +58,7 @@ pub fn engine_settings(config: &Config) -> Settings {
 pub fn configure(worker: &mut Worker, config: Arc<Version<Config>>) {
     worker.apply_settings(config.server_settings(), engine_settings(&config));
     worker.node_mut().config = config;
+    ringfort_links::barrier::configure(worker);
     configure_cluster(worker);
     update_measuring(worker);
 }

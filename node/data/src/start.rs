@@ -198,6 +198,7 @@ pub(super) fn create_worker(
         connection_without_tickets: None,
     };
     let mut worker = Worker::new(server, engine, settings, node);
+    ringfort_links::barrier::configure(&mut worker);
     update_measuring(&mut worker);
     let worker = Rc::new(RefCell::new(worker));
     if let Some(loaded) = loaded {

@@ -264,7 +264,7 @@ impl ringfort_engine::Node for DataNode {
     fn before_command(
         worker: &mut Worker,
         index: ConnectionId,
-        connection: &Connection,
+        connection: &mut Connection,
         command: &Command,
         prepared: &Prepared,
     ) -> Option<Flow> {
@@ -277,8 +277,12 @@ impl ringfort_engine::Node for DataNode {
         {
             return Some(flow);
         }
-        if worker.node().replication.is_synchronous_primary() {
-            gate::note_command(worker, index, connection, command, prepared);
+        if worker.node().replication.may_hold_reads() {
+            if worker.node().replication.is_synchronous_primary() {
+                gate::note_command(worker, index, connection, command, prepared);
+            } else if !connection.acknowledges_writes() {
+                barrier::note_read(worker, connection, command);
+            }
         }
         None
     }

@@ -6,6 +6,8 @@
 //! If the AOF or the quorum fails, the writes can be neither acknowledged nor undone. Their clients
 //! get an error that says so, and are closed.
 
+use ringfort_commands::table::Command;
+use ringfort_config::AppendFsync;
 use ringfort_net::Token;
 use ringfort_persistence::append_only::AofProgress;
 use ringfort_replication::barrier::Until;
@@ -24,6 +26,26 @@ pub struct HeldOutput {
     bytes: Vec<u8>,
     /// The position of the first reply that a failure replaces.
     start: usize,
+}
+
+/// Applies the worker's configuration. Call this at startup and after each change.
+pub fn configure(cx: &mut impl Context) {
+    let persistence = &cx.config().persistence;
+    let syncs_each_write = persistence.appendonly && persistence.appendfsync == AppendFsync::Always;
+    cx.replication_mut().gate.set_syncs_each_write(syncs_each_write);
+}
+
+/// With `appendfsync always`, a client must not see a write that a crash can still lose. So the
+/// reply to a command that reads data waits for the AOF, like that to a write.
+#[inline(never)]
+pub fn note_read<C: Context>(cx: &C, connection: &mut Connection<C>, command: &Command) {
+    // A replica's crash loses no write of its primary. A failing AOF would keep all reads from
+    // being answered.
+    if cx.keyspace().settings.is_replica || cx.persistence().aof().is_stuck() {
+        return;
+    }
+    let reads = connection.session().runs_any(command, |command| command.spec.uses_data());
+    connection.note_writes(false, reads);
 }
 
 /// Returns `bytes` if they may be sent now, and otherwise holds them.

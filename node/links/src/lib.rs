@@ -289,6 +289,12 @@ impl Replication {
         self.gate.is_open()
     }
 
+    /// Returns whether the reply to a read may have to wait for the quorum or for an fsync.
+    #[inline]
+    pub fn may_hold_reads(&self) -> bool {
+        self.gate.may_hold_reads()
+    }
+
     /// Returns the log's end after this worker's last append.
     pub fn log_written_to(&self) -> u64 {
         self.log_written_to

@@ -14,7 +14,9 @@ use crate::common::client::words;
 use crate::common::cluster::member;
 use crate::common::disk::{InjectedDiskFault, cut_power, on_faulty_disk};
 use crate::common::node::TemporaryDirectory;
-use crate::common::replication::{Server, assert_same_data, config_set, digest, follow, number};
+use crate::common::replication::{
+    Server, assert_same_data, config_set, digest, follow, number, offset,
+};
 use crate::common::skip::skip;
 use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
@@ -28,13 +30,19 @@ fn is_unanswered(client: &mut Client) -> bool {
     client.read_within(Duration::from_millis(30)).is_none()
 }
 
+/// Sends a write, and waits until it is in the replication log.
+fn send_write(node: &Node, writer: &mut Client, line: &str) {
+    let before = offset(node);
+    writer.send_command(&words(line));
+    eventually("it has run", || (offset(node) > before).then_some(()));
+}
+
 /// Regression: with `appendfsync always`, the reply to every kind of write waits for fsync. This
 /// includes EXEC, which has no `write` flag, when it is sent separately from its commands.
 #[test]
-fn with_always_all_writes_wait_for_fsync_and_reads_do_not() {
+fn with_always_all_writes_wait_for_fsync() {
     let node = faulty("always");
-    let mut reader = node.connect();
-    run_all(&mut reader, &[LOAD_FUNCTION]);
+    run_all(&mut node.connect(), &[LOAD_FUNCTION]);
     let undeclared = "EVAL \"return redis.call('INCR', 'key')\" 0";
     let ways: [&[&str]; 8] = [
         &["INCR key"],
@@ -48,12 +56,10 @@ fn with_always_all_writes_wait_for_fsync_and_reads_do_not() {
     ];
     InjectedDiskFault::SyncHangs.begin(&node);
     let mut writers = Vec::new();
-    for (before, way) in ways.into_iter().enumerate() {
+    for way in ways {
         let (mut writer, (last, first)) = (node.connect(), way.split_last().unwrap());
         run_all(&mut writer, first);
-        writer.send_command(&words(last));
-        let count = Reply::bulk((before + 1).to_string());
-        eventually("it has run", || (reader.run("GET key") == count).then_some(()));
+        send_write(&node, &mut writer, last);
         assert!(is_unanswered(&mut writer), "{way:?}");
         writers.push(writer);
     }
@@ -62,11 +68,39 @@ fn with_always_all_writes_wait_for_fsync_and_reads_do_not() {
         writers.last_mut().unwrap().send_command(&words(line));
         wait_for_info(&node, "blocked_clients", blocked);
     }
-    let script = "EVAL \"return redis.call('GET', 'key')\" 0";
-    run_all(&mut reader, &["MULTI", "GET key", "EXEC", script, "PUBLISH channel message"]);
     assert!(writers.iter_mut().all(is_unanswered));
     InjectedDiskFault::SyncHangs.end(&node);
     assert!(writers.iter_mut().all(|writer| !writer.read().is_error()));
+}
+
+/// Regression: with `appendfsync always`, a client saw a write that a crash could still lose.
+#[test]
+fn with_always_reads_wait_for_the_fsync_of_earlier_writes() {
+    let script = "EVAL \"return redis.call('GET', 'key')\" 0";
+    let ways: [&[&str]; 4] = [&["GET key"], &["DBSIZE"], &["MULTI", "GET key", "EXEC"], &[script]];
+    for at_startup in ["always", "no"] {
+        let node = faulty(at_startup);
+        if at_startup != "always" {
+            config_set(&node, "appendfsync", "always");
+        }
+        let mut readers = ways.map(|way| {
+            let mut reader = node.connect();
+            run_all(&mut reader, &way[..way.len() - 1]);
+            reader
+        });
+        InjectedDiskFault::SyncHangs.begin(&node);
+        let mut writer = node.connect();
+        send_write(&node, &mut writer, "SET key value");
+        for (reader, way) in readers.iter_mut().zip(ways) {
+            reader.send_command(&words(way[way.len() - 1]));
+        }
+        // Commands that reveal no data, such as those of monitoring, are still answered.
+        run_all(&mut node.connect(), &["PING", "INFO", "PUBLISH channel message"]);
+        assert!(readers.iter_mut().all(is_unanswered));
+        InjectedDiskFault::SyncHangs.end(&node);
+        assert_eq!(readers[0].read(), Reply::bulk("value"));
+        assert!(readers[1..].iter_mut().all(|reader| !reader.read().is_error()));
+    }
 }
 
 #[test]

@@ -166,7 +166,7 @@ fn writes_do_not_pile_up_behind_a_stalled_aof() {
     .node();
     InjectedDiskFault::SyncHangs.begin(&node);
     assert!(accepted_requests(&node, &frame(&["SET", "k", &"x".repeat(1 << 20)]), 200) < 150);
-    assert_eq!(node.connect().run("EXISTS k"), Reply::Integer(1));
+    assert!(node.info("db0").starts_with("keys=1,"));
     InjectedDiskFault::SyncHangs.end(&node);
     assert_eq!(node.connect().run("SET k v"), Reply::ok());
 }

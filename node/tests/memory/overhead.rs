@@ -185,7 +185,9 @@ fn delayed_writes_evict_no_keys() {
     let script = "for i = 1, 700 do redis.call('SET', 'key', string.rep('v', 100000)) end";
     let mut second = node.connect();
     second.send_command(&["EVAL", script, "1", "key"]);
-    eventually("it is far behind", || (client.run("STRLEN key").integer() > 5).then_some(()));
+    eventually("it is far behind", || {
+        (number(&node, "master_repl_offset") > 64 << 20).then_some(())
+    });
 
     send_on_all(&mut clients, &["SET", "key", &"v".repeat(10 * KB)], 6);
     eventually("the input is buffered", || {

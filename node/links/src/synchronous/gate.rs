@@ -30,6 +30,10 @@ const SLOTS_MAX: usize = 1024;
 pub struct Gate {
     /// Whether this node is a synchronous primary.
     is_open: bool,
+    /// Whether the node has an AOF with `appendfsync always`.
+    syncs_each_write: bool,
+    /// Whether either of those is true. It is stored, so that each command tests only one flag.
+    may_hold_reads: bool,
     /// The dependencies of the connections, by index. Empty if the gate has never been open.
     dependencies: Vec<Dependency>,
     /// The log's end after this worker's last append, and whether that was in this iteration.
@@ -94,6 +98,23 @@ impl Gate {
     #[inline]
     pub fn is_open(&self) -> bool {
         self.is_open
+    }
+
+    /// Returns whether the reply to a read may have to wait for the quorum or for an fsync.
+    #[inline]
+    pub fn may_hold_reads(&self) -> bool {
+        self.may_hold_reads
+    }
+
+    /// Records whether the node has an AOF with `appendfsync always`.
+    pub fn set_syncs_each_write(&mut self, syncs_each_write: bool) {
+        self.syncs_each_write = syncs_each_write;
+        self.may_hold_reads = self.is_open || syncs_each_write;
+    }
+
+    fn set_open(&mut self, is_open: bool) {
+        self.is_open = is_open;
+        self.may_hold_reads = is_open || self.syncs_each_write;
     }
 
     /// Returns whether any connection has ever had a dependency. If not, no output needs
@@ -346,7 +367,7 @@ fn redirection_bytes(output: &[u8]) -> usize {
 /// Starts to hold back this worker's replies.
 pub(super) fn open<C: Context>(cx: &mut C) {
     let (Replication { gate, .. }, server) = cx.replication_and_server();
-    gate.is_open = true;
+    gate.set_open(true);
     // A blocked client, or one that waits for locks, started its command while the gate was closed.
     // Its reply would not be held, so its dependency is recorded here.
     let is_running = |connection: &Connection<C>| {
@@ -370,7 +391,7 @@ pub(super) fn close(cx: &mut impl Context, is_clean: bool) {
     barrier::fail_uncommitted(cx, u64::MAX, Failure::Deposed);
     let is_only_member = commit_offset(cx) == u64::MAX;
     let (Replication { gate, .. }, server) = cx.replication_and_server();
-    gate.is_open = false;
+    gate.set_open(false);
     for dependency in &mut gate.dependencies {
         let index = server.index_of(Token(dependency.token));
         let connection = index.and_then(|index| server.connection(index));

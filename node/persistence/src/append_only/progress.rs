@@ -81,6 +81,12 @@ impl AofProgress {
         if appender.stored() < self.log_end { Some(self.log_end) } else { None }
     }
 
+    /// Returns whether a failure keeps further writes from being stored.
+    #[inline]
+    pub fn is_stuck(&self) -> bool {
+        self.appender.as_ref().is_some_and(|appender| appender.is_stuck())
+    }
+
     /// Returns the error that keeps further writes from being stored, if any.
     pub fn failure(&self) -> Option<String> {
         let appender = self.appender.as_ref()?;

@@ -257,7 +257,7 @@ impl<R: Peers> Connection<R> {
     }
 
     /// Records that the client runs a command. If it `may_write`, a later WAIT must cover it. If it
-    /// `writes`, its reply must wait for the AOF.
+    /// `writes`, or may reveal a write that is not synced yet, its reply must wait for the AOF.
     #[inline]
     pub fn note_writes(&mut self, may_write: bool, writes: bool) {
         self.has_written |= may_write;
