@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 
 use ringfort_replication::append_only::damage::{self, TailDamage};
-use ringfort_replication::append_only::{ScannedBytes, Scanner, scan};
+use ringfort_replication::append_only::{ScannedBytes, Scanner, checkpoints, scan};
 
 use super::commands::{Commands, Gatherer};
 use super::input::CheckedFile;
@@ -24,6 +24,8 @@ pub struct AofReport {
     pub preamble: Option<Rdb>,
     pub commands: Commands,
     pub annotations: u64,
+    /// Whether this file or an earlier one has the checkpoints of a synchronous member.
+    pub is_of_member: bool,
     /// The Unix time in seconds given to `--truncate-to-timestamp`, or `None` without that option.
     pub until_s: Option<i64>,
     /// The AOF offset of the first write after the `--truncate-to-timestamp` time, if there is one.
@@ -86,6 +88,7 @@ impl AofReport {
             preamble,
             commands: Commands::default(),
             annotations: 0,
+            is_of_member: false,
             until_s,
             later_at: None,
             times_s: None,
@@ -146,6 +149,7 @@ impl AofReport {
     /// transaction that contains it.
     fn note_annotation(&mut self, line: &[u8], whole_before: u64) {
         self.annotations += 1;
+        self.is_of_member |= checkpoints::is_part_of_checkpoint(line);
         let Some(time_s) = scan::parse_stamp(line) else { return };
         let (first, last) = self.times_s.unwrap_or((time_s, time_s));
         self.times_s = Some((first.min(time_s), last.max(time_s)));

@@ -50,6 +50,7 @@ impl AofFiles {
                 Ok(mut file) => {
                     (file.is_last, file.is_base) = (is_last, entry.kind == AofFileKind::Base);
                     file.name.clone_from(&entry.name);
+                    file.is_of_member |= all.files.iter().any(|earlier| earlier.is_of_member);
                     all.files.push(file);
                 }
                 Err(error) => {

@@ -6,11 +6,12 @@
 //! those of `redis-check-aof` 7.0, under any program name.
 
 use std::fs::File;
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use ringfort_persistence::aof::tail;
 use ringfort_process::directory_lock;
+use ringfort_replication::append_only::checkpoints;
 
 use super::append_only::{AofReport, DamageCause, DamageCriteria};
 use super::input::failure;
@@ -47,7 +48,9 @@ pub fn fix(file: &AofReport, judged: DamageCriteria) -> bool {
         say("Aborting...");
         return false;
     }
-    cut(file, harm.whole_bytes, "")
+    // A write that a crash has interrupted was never acknowledged.
+    let may_lose_writes = harm.cause != DamageCause::Unfinished;
+    cut(file, harm.whole_bytes, may_lose_writes, "")
 }
 
 /// Truncates an AOF before its first timestamp after the `--truncate-to-timestamp` time. Fails if
@@ -89,7 +92,7 @@ pub fn truncate_to_timestamp(file: &AofReport, judged: DamageCriteria) -> Option
         }
         Some(at) => {
             announce(file, at);
-            return cut(file, at, &format!(" to timestamp {until_s}")).then_some(true);
+            return cut(file, at, true, &format!(" to timestamp {until_s}")).then_some(true);
         }
     }
     None
@@ -110,9 +113,14 @@ fn is_confirmed() -> bool {
     read.is_ok() && matches!(answer[..], [b'y' | b'Y', ..])
 }
 
-fn cut(file: &AofReport, kept: u64, whereto: &str) -> bool {
-    let done = lock_directory_of(&file.path)
-        .and_then(|_lock| tail::truncate(&file.path, kept..file.bytes));
+fn cut(file: &AofReport, kept: u64, may_lose_writes: bool, whereto: &str) -> bool {
+    let done = lock_directory_of(&file.path).and_then(|_lock| {
+        let saved = tail::truncate(&file.path, kept..file.bytes)?;
+        if may_lose_writes && file.is_of_member {
+            mark_truncated(&file.path)?;
+        }
+        Ok(saved)
+    });
     match &done {
         Ok(saved) => {
             say(format!("The removed bytes are saved in {}", saved.display()));
@@ -121,6 +129,28 @@ fn cut(file: &AofReport, kept: u64, whereto: &str) -> bool {
         Err(error) => say(format!("Failed to truncate AOF {}", failure(&file.path, error))),
     }
     done.is_ok()
+}
+
+/// After a crash, a synchronous member relies on its AOF to have every write that it has
+/// acknowledged. Its vote could then elect a primary that lacks the removed ones. So the file must
+/// say that it was truncated.
+fn mark_truncated(path: &Path) -> io::Result<()> {
+    let append = || -> io::Result<()> {
+        let mut file = File::options().append(true).open(path)?;
+        file.write_all(checkpoints::TRUNCATED)?;
+        file.sync_all()
+    };
+    append().map_err(|error| {
+        io::Error::other(format!(
+            "the bytes were removed, but the file cannot be marked as incomplete: {error}. Delete \
+             the node's quorum-state-file before you start it"
+        ))
+    })?;
+    say(
+        "The AOF of this synchronous member is marked as incomplete. The node does not vote until \
+         it has caught up with a primary, or you run QUORUM FORCE.",
+    );
+    Ok(())
 }
 
 /// Keeps nodes out of the directory of `path` until the result is dropped. Fails if one is using it.

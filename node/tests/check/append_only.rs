@@ -46,6 +46,24 @@ fn node_takes(bytes: &[u8]) -> (bool, bool) {
     (started.is_ok(), started.is_ok() && !log.contains("Truncating"))
 }
 
+/// Regression: only a member's AOF is marked, and not for the end that a crash has left incomplete.
+#[test]
+fn a_truncation_that_may_lose_writes_marks_the_aof_of_a_member() {
+    let desk = CheckDirectory::new();
+    let kept = log(&["#TS:100", "SET a 1"]);
+    let marked = log(&["#TS:100", "SET a 1", "#TRUNCATED"]);
+    let later = log(&["#TS:200", "SET b 2"]);
+    for (earlier, expected) in [(log(&["#OFFSET:10"]), &marked), (log(&["SET c 3"]), &kept)] {
+        put_directory(&desk, &[&earlier, &[&kept[..], &later[..]].concat()]);
+        desk.ours("ringfort", &["check", "--truncate-to-timestamp", "150", "dir"], "").is(0, &[]);
+        assert_eq!(&desk.read("dir/2.aof"), expected);
+
+        put_directory(&desk, &[&earlier, &[&kept[..], &b"*3\r\n$3\r\nSE"[..]].concat()]);
+        desk.ours("ringfort", &["check", "--fix", "dir"], "y\n").is(0, &[]);
+        assert_eq!(desk.read("dir/2.aof"), kept);
+    }
+}
+
 /// Creates the AOF directory `dir` inside the temporary directory `desk`, with a manifest, a base
 /// RDB and one incremental file for each of `increments`.
 fn put_directory(desk: &CheckDirectory, increments: &[&[u8]]) {

@@ -9,6 +9,7 @@ use super::shard::{
 use crate::common::append_only::{
     LOAD_FUNCTION, aof_directory, kill, last_file, rewrite, run_all, wait_for_rewrite,
 };
+use crate::common::check::CheckDirectory;
 use crate::common::replication::{assert_same_data, config_set, offset, promote};
 use crate::common::{Node, Start};
 
@@ -131,6 +132,29 @@ fn a_member_whose_aof_was_restored_does_not_vote() {
     lagging.start_again();
     promote(&lagging);
     wait_for_reason(&lagging, &format!("{} may have lost writes", restored.address()));
+}
+
+/// Regression: a crashed member voted as if a repair had removed nothing from its AOF.
+#[test]
+fn a_member_whose_aof_was_repaired_does_not_vote() {
+    let [mut primary, mut repaired, mut lagging] = durable_trio();
+    kill(&mut lagging);
+    run_all(&mut primary.connect(), &["SET early 1"]);
+    let file = last_file(&repaired);
+    let damaged_at = fs::read(&file).unwrap().len();
+    write_keys(&primary, "kept");
+    kill(&mut primary);
+    kill(&mut repaired);
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[damaged_at] = b'?';
+    fs::write(&file, bytes).unwrap();
+    let directory = aof_directory(&repaired);
+    let arguments = ["check", "--fix", directory.to_str().unwrap()];
+    CheckDirectory::new().ours("ringfort", &arguments, "y\n").is(0, &["marked as incomplete"]);
+    repaired.start_again();
+    lagging.start_again();
+    promote(&lagging);
+    wait_for_reason(&lagging, &format!("{} may have lost writes", repaired.address()));
 }
 
 /// A rewrite in between would have moved the AOF.

@@ -5,7 +5,8 @@
 //!
 //! After a crash, commands may follow the last checkpoint, and the member does not know their
 //! offsets. It has not acknowledged them, so the checkpoint is a lower bound of its data that
-//! covers every acknowledgement.
+//! covers every acknowledgement. That is false once a tool has truncated the file, so the tool
+//! appends [`TRUNCATED`].
 
 use std::fmt::Write;
 
@@ -13,6 +14,14 @@ use crate::synchronous::{LogSummary, Words};
 
 /// Keeps a line below 1,024 bytes, whatever the host names consist of.
 const CHARACTERS_MAX: usize = 250;
+
+/// The line that says that acknowledged writes may be missing after the preceding checkpoint.
+pub const TRUNCATED: &[u8] = b"#TRUNCATED\r\n";
+
+/// Returns whether an annotation is part of a checkpoint, which only a member writes.
+pub fn is_part_of_checkpoint(line: &[u8]) -> bool {
+    line.starts_with(b"#OFFSET:") || line.starts_with(b"#QUORUM:")
+}
 
 /// A member's position in the replication log, and the summary of the records up to there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,11 +52,14 @@ pub struct CheckpointReader {
     /// The summary that the next offset will take effect with, if it is a new one.
     text: Option<String>,
     pub last: Option<Checkpoint>,
+    /// Whether [`TRUNCATED`] follows the last checkpoint.
+    pub is_truncated: bool,
 }
 
 impl CheckpointReader {
     /// Handles the AOF's next annotation. Lines that are not part of a checkpoint are ignored.
     pub fn handle_annotation(&mut self, line: &[u8]) {
+        self.is_truncated |= line == TRUNCATED;
         let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches(['\r', '\n']);
         if let Some((index, part)) =
             line.strip_prefix("#QUORUM:").and_then(|rest| rest.split_once(':'))
@@ -57,6 +69,8 @@ impl CheckpointReader {
             }
             self.text.get_or_insert_default().push_str(part);
         } else if let Some(offset) = line.strip_prefix("#OFFSET:") {
+            // Only a complete member writes checkpoints, so it has regained what was removed.
+            self.is_truncated = false;
             let summary = match self.text.take() {
                 Some(text) => LogSummary::decode(text.as_bytes()),
                 None => self.last.take().map(|last| last.summary),
@@ -80,6 +94,20 @@ mod tests {
         let mut reader = CheckpointReader::default();
         text.split_inclusive('\n').for_each(|line| reader.handle_annotation(line.as_bytes()));
         reader.last
+    }
+
+    #[test]
+    fn a_truncation_counts_until_the_next_checkpoint() {
+        let mut reader = CheckpointReader::default();
+        for offset in [10, 20] {
+            for line in checkpoint(offset, 1, "").lines(None).split_inclusive('\n') {
+                reader.handle_annotation(line.as_bytes());
+            }
+            assert!(!reader.is_truncated);
+            reader.handle_annotation(TRUNCATED);
+            assert!(reader.is_truncated);
+            assert_eq!(reader.last, Some(checkpoint(offset, 1, "")));
+        }
     }
 
     #[test]

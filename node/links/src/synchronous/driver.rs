@@ -34,7 +34,11 @@ pub async fn step<T>(
 pub async fn loaded(cx: &Handle<impl Context>) {
     let checkpoint =
         cx.borrow().replication().shared.persistence.aof().loaded_checkpoint().cloned();
+    let was_truncated = cx.borrow().replication().shared.persistence.aof().was_truncated();
     step(cx, |machine, facts| {
+        if was_truncated {
+            machine.handle_truncated_log();
+        }
         if let Some(checkpoint) = checkpoint {
             machine.handle_recovered(checkpoint.summary, facts);
         }

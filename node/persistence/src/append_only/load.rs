@@ -10,7 +10,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Instant;
 
 use ringfort_apply::applier::Applier;
@@ -59,12 +59,13 @@ pub async fn begin<C: Context>(
         return written.map_err(unwritable);
     }
     let started = Instant::now();
-    let (loaded, checkpoint) = load_all(cx, load_guard, &directory, &manifest).await?;
+    let (loaded, checkpoints) = load_all(cx, load_guard, &directory, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
     ringfort_server::notice!("Loaded the AOF in {took_s:.3} seconds");
     // Replayed commands do not count in the statistics.
     on_all_workers(cx, C::reset_statistics).await;
-    resume_appending(cx, directory, manifest, loaded, checkpoint).await
+    shared.append_only.was_truncated.store(checkpoints.is_truncated, Release);
+    resume_appending(cx, directory, manifest, loaded, checkpoints.last).await
 }
 
 async fn read_manifest(
@@ -129,7 +130,7 @@ async fn load_all(
     load_guard: &load::LoadGuard,
     directory: &AofDirectory,
     manifest: &Manifest,
-) -> Result<(LoadedFiles, Option<Checkpoint>), PersistenceError> {
+) -> Result<(LoadedFiles, CheckpointReader), PersistenceError> {
     let files = {
         let layout = directory.layout.clone();
         let manifest = manifest.clone();
@@ -153,7 +154,7 @@ async fn load_all(
         ringfort_server::notice!("Loaded the {kind} file {} in {took_s:.3} seconds", entry.name);
     }
     manifest.files().for_each(|entry| directory.mark_known(entry));
-    Ok((loaded, checkpoints.last))
+    Ok((loaded, checkpoints))
 }
 
 /// Loads one AOF file: its RDB preamble, if any, then its commands. An incomplete write at the end

@@ -31,8 +31,8 @@ mod stats;
 
 use std::collections::HashSet;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 
 pub use appender::{Appender, CheckpointSource};
@@ -72,6 +72,7 @@ pub struct AppendOnly {
     checkpoints: OnceLock<CheckpointSource>,
     /// The last checkpoint of the AOF that was loaded at startup, if the log continues from there.
     loaded_checkpoint: OnceLock<Checkpoint>,
+    was_truncated: AtomicBool,
 }
 
 impl AppendOnly {
@@ -88,6 +89,11 @@ impl AppendOnly {
     /// Returns the last checkpoint of the AOF that startup loaded, if the log continues from there.
     pub fn loaded_checkpoint(&self) -> Option<&Checkpoint> {
         self.loaded_checkpoint.get()
+    }
+
+    /// Returns whether a tool has truncated the AOF that startup loaded, after its last checkpoint.
+    pub fn was_truncated(&self) -> bool {
+        self.was_truncated.load(Acquire)
     }
 
     /// Returns the current appender, or `None` if no AOF is being written.

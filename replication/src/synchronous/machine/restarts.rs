@@ -7,6 +7,12 @@ use crate::synchronous::message::LogSummary;
 use crate::synchronous::state::State;
 
 impl Machine {
+    /// Handles an AOF that a tool has truncated, before [`Machine::handle_recovered`]. It may lack
+    /// writes that the node has acknowledged, so it does not prove a complete log.
+    pub fn handle_truncated_log(&mut self) {
+        self.state.synced_from = None;
+    }
+
     /// Handles the summary in the last checkpoint of the AOF, before [`Machine::handle_loaded`].
     /// The log must have been started at the checkpoint's offset.
     pub fn handle_recovered(&mut self, summary: LogSummary, facts: &Facts) {
