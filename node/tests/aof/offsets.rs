@@ -172,6 +172,17 @@ fn a_writable_replica_stores_its_own_writes_in_the_background() {
 }
 
 #[test]
+fn a_writable_replica_warns_that_a_crash_can_lose_its_own_writes() {
+    let primary = Server::Ours(1).node();
+    let mut replica = writable_replica(&primary, 4);
+    config_set(&replica, "auto-aof-rewrite-percentage", "0");
+    let warning = "A client has written to this replica";
+    assert!(!replica.log().contains(warning));
+    run_all(&mut replica.connect(), &["SET local value"]);
+    assert!(replica.wait_for_log(warning));
+}
+
+#[test]
 fn writes_wait_while_a_promotion_stores_the_earlier_ones() {
     let primary = Server::Ours(1).node();
     let mut replica = writable_replica(&primary, 4);

@@ -73,6 +73,8 @@ pub struct AppendOnly {
     /// The last checkpoint of the AOF that was loaded at startup, if the log continues from there.
     loaded_checkpoint: OnceLock<Checkpoint>,
     was_truncated: AtomicBool,
+    /// Whether the log has said that a crash can lose a replica's own writes.
+    has_warned_of_local_writes: AtomicBool,
 }
 
 impl AppendOnly {

@@ -10,6 +10,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::disk::rename;
 use ringfort_core::propagation::dialect::Dialect;
@@ -60,6 +61,9 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
         lock(&file.rewrites).forget_local_writes();
     } else if cx.history().take_new_local_write() {
         lock(&file.rewrites).handle_local_write(cx.now().mono_ms());
+        if !file.has_warned_of_local_writes.swap(true, Relaxed) {
+            warn_of_local_writes();
+        }
     }
     let bytes = appender.map_or(0, |appender| appender.bytes());
     let limit = GrowthLimit {
@@ -80,6 +84,15 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
         }
         RewriteReason::Needed => {}
     }
+}
+
+/// An operator who has chosen `appendfsync` would expect it to cover every acknowledged write.
+fn warn_of_local_writes() {
+    ringfort_server::warning!(
+        "A client has written to this replica. Only a rewrite stores such writes in the AOF, so a \
+         crash before it loses them, whatever appendfsync is. With auto-aof-rewrite-percentage 0, \
+         run BGREWRITEAOF yourself. Send writes that must be durable to the primary"
+    );
 }
 
 /// Restarts the AOF with the just-loaded RDB file of a full sync as its base. Call this on the
