@@ -2,7 +2,7 @@
 //! keeps a document whose last member is deleted, and Redis 8 deletes the key.
 
 use super::valkey_json::{link, primary_with, valkey_snapshot};
-use crate::common::append_only::{appending, assert_survives_a_kill, rewrite, run_all};
+use crate::common::append_only::{appending, assert_survives_a_kill, kill, rewrite, run_all};
 use crate::common::check::CheckDirectory;
 use crate::common::client::{frame, words};
 use crate::common::fake_primary::{FakePrimary, MockSettings, snapshot, wait_for_offset};
@@ -197,6 +197,27 @@ fn an_aof_is_evaluated_as_the_server_that_wrote_its_base() {
     let escaped = [frames(&["JSON.SET k $ {}"]), frame(&["JSON.SET", "k", r"$['it\'s']", "1"])];
     let node = start("1", &escaped.concat()).node();
     assert_eq!(node.connect().run("JSON.GET k").text(), r#"{"it's":1}"#);
+}
+
+/// Regression: the JSON writes of an unknown server were evaluated without a word.
+#[test]
+fn json_writes_in_an_aof_that_names_no_writer_cause_a_warning() {
+    // The load logs the warning before it opens the incremental file.
+    let warns = |node: &mut Node| {
+        assert!(node.wait_for_log("AOF file appendonly.aof."));
+        node.log().contains("does not say which server wrote it")
+    };
+    let start = |file: &[u8]| appending("always").with_file("appendonly.aof", file);
+    let json = frames(&["JSON.SET k $ {}", "JSON.CLEAR k"]);
+    assert!(!warns(&mut start(&frames(&["SET k v"])).node()));
+    assert!(!warns(&mut start(&aof(&[], &json)).node()));
+
+    let mut node = start(&json).option("--aof-use-rdb-preamble", "no").node();
+    assert!(warns(&mut node));
+    assert_eq!(rewrite(&mut node.connect()), "ok");
+    run_all(&mut node.connect(), &["JSON.SET k $.a 1"]);
+    kill(&mut node);
+    assert!(!warns(&mut appending("always").in_directory_of(&node).node()));
 }
 
 /// Regression: a dialect that only a later release has is not taken for Redis's.

@@ -27,6 +27,7 @@ use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::{
     AofFileKind, AofPosition, Manifest, ScannedBytes, Scanner, scan,
 };
+use ringfort_server::command_stats::CommandTotals;
 use ringfort_server::holds::Cause;
 use ringfort_server::tasks::{blocking_io, on_all_workers, own_waker};
 use ringfort_server::{Handle, lock};
@@ -62,10 +63,32 @@ pub async fn begin<C: Context>(
     let (loaded, checkpoints) = load_all(cx, load_guard, &directory, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
     ringfort_server::notice!("Loaded the AOF in {took_s:.3} seconds");
+    if !loaded.names_writer {
+        warn_of_json_writes(cx).await;
+    }
     // Replayed commands do not count in the statistics.
     on_all_workers(cx, C::reset_statistics).await;
     shared.append_only.was_truncated.store(checkpoints.is_truncated, Release);
     resume_appending(cx, directory, manifest, loaded, checkpoints.last).await
+}
+
+/// Servers evaluate some JSON writes differently, so an AOF that does not name its writer may have
+/// loaded with other documents. A refusal would also stop the files that load correctly. Call this
+/// while the statistics still count the replayed commands.
+async fn warn_of_json_writes<C: Context>(cx: &Handle<C>) {
+    let has_written_json = |cx: &mut C| {
+        let mut totals = CommandTotals::default();
+        totals.add_commands(cx.server().command_stats());
+        totals.commands().any(|(spec, counter)| counter.calls > 0 && spec.name.starts_with("json."))
+    };
+    if on_all_workers(cx, has_written_json).await.contains(&true) {
+        ringfort_server::warning!(
+            "The AOF does not say which server wrote it, so its JSON writes were evaluated as in \
+             Redis 8.8. If Valkey or another release of Redis wrote it, documents may differ: run \
+             BGREWRITEAOF there with 'aof-use-rdb-preamble yes', and load those files instead. \
+             Otherwise, BGREWRITEAOF on this node ends this warning"
+        );
+    }
 }
 
 async fn read_manifest(
@@ -123,6 +146,8 @@ struct LoadedFiles {
     /// The replication position recorded at the end of the last AOF file. `None` if there is none
     /// or the files do not match its checksum.
     place: Option<AofPosition>,
+    /// Whether an RDB or an annotation has said how the commands are evaluated.
+    names_writer: bool,
 }
 
 async fn load_all(
@@ -148,7 +173,8 @@ async fn load_all(
         let started = Instant::now();
         let entry = &file.entry;
         let one = load_one(cx, load_guard, file, loaded.checksum, &mut checkpoints).await;
-        loaded = one.map_err(|error| PersistenceError::in_file(&file.path, error))?;
+        let one = one.map_err(|error| PersistenceError::in_file(&file.path, error))?;
+        loaded = LoadedFiles { names_writer: loaded.names_writer || one.names_writer, ..one };
         let took_s = started.elapsed().as_secs_f64();
         let kind = if entry.kind == AofFileKind::Base { "base" } else { "incr" };
         ringfort_server::notice!("Loaded the {kind} file {} in {took_s:.3} seconds", entry.name);
@@ -234,6 +260,7 @@ fn verify_place(
     Ok(LoadedFiles {
         checksum: checksum::extend(checksum_at_place, file, place_at..run.whole_bytes)?,
         place,
+        names_writer: rdb_end > 0 || run.names_dialect,
     })
 }
 
@@ -248,6 +275,7 @@ struct ReplayResult {
     /// and the annotation's offset in the file.
     place: Option<(AofPosition, u64)>,
     in_transaction: bool,
+    names_dialect: bool,
 }
 
 /// Replays the commands of an AOF file from offset `from`, up to its end or the first incomplete or
@@ -268,6 +296,7 @@ async fn run_commands<C: Context>(
     let mut place = None;
     let mut annotation_bytes = 0;
     let mut fault = None;
+    let mut names_dialect = false;
     let result = 'file: loop {
         let read = match source.next().await {
             Ok(read) => read,
@@ -293,6 +322,7 @@ async fn run_commands<C: Context>(
                 Ok(ScannedBytes::Annotation(bytes, line)) => {
                     if let Some(name) = line.as_deref().and_then(Dialect::name_in_annotation) {
                         let dialect = load::known_dialect(name)?;
+                        names_dialect = true;
                         shared.history.update(|history| history.load_dialect(dialect));
                         // Only Ringfort writes this annotation, so the doubts about the writer of
                         // the base do not apply to the commands after it.
@@ -322,6 +352,7 @@ async fn run_commands<C: Context>(
         broken_at: fault.map_or(scanner.rest(), |fault| fault.offset),
         place: if scanner.is_whole() { place } else { None },
         in_transaction: scanner.in_transaction(),
+        names_dialect,
     })
 }
 

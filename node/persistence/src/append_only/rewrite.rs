@@ -288,9 +288,10 @@ impl Rewrite {
     ) -> Result<(), PersistenceError> {
         let reader = reader.ok_or(PersistenceError::LogEnded)?;
         let mut output = IncrementWriter::new(file, 0, reader);
-        // Neither a base of commands nor the RDB of a Redis primary names the dialect.
+        // Neither a base of commands nor the RDB of a Redis primary names the dialect. After a base
+        // of commands, even the default is named, or the files would look like another server's.
         let dialect = cx.history().dialect();
-        if dialect != Dialect::default() {
+        if dialect != Dialect::default() || !cx.config().persistence.aof_use_rdb_preamble {
             output.add(dialect.annotation());
         }
         let filter_defaults = cx.history().filter_defaults();
