@@ -44,6 +44,8 @@ pub enum Values {
 pub struct Word {
     pub text: Vec<u8>,
     pub is_stem: bool,
+    /// Only a Chinese text records this.
+    pub follows_punctuation: bool,
 }
 
 /// Why a document cannot be indexed.
@@ -230,12 +232,42 @@ impl Analyzer<'_> {
         if text.is_empty() && field.indexes_empty {
             self.add_word(field, Vec::new(), is_stemmed, &mut found);
         }
+        if self.language.is_chinese() {
+            self.add_chinese_terms(field, text, &mut found);
+            return found;
+        }
         for range in text::words(text) {
-            for word in self.language.terms(text::normalized(&text[range])) {
-                self.add_word(field, word, is_stemmed, &mut found);
-            }
+            self.add_word(field, text::normalized(&text[range]), is_stemmed, &mut found);
         }
         found
+    }
+
+    /// A query's word is a phrase of characters, which would also match the end of one clause and
+    /// the start of the next. So the first term after punctuation is marked. Spaces do not count,
+    /// because they also occur inside words, such as at line breaks.
+    fn add_chinese_terms(&mut self, field: &Field, text: &[u8], found: &mut Vec<Word>) {
+        let mut follows_punctuation = false;
+        let mut previous_end = 0;
+        for range in text::words(text) {
+            follows_punctuation |= !text[previous_end..range.start].trim_ascii().is_empty();
+            previous_end = range.end;
+            let word = text::normalized(&text[range]);
+            let word = String::from_utf8_lossy(&word);
+            for (number, clause) in word.split(text::is_chinese_punctuation).enumerate() {
+                follows_punctuation |= number > 0;
+                if clause.is_empty() {
+                    continue;
+                }
+                let first = found.len();
+                for term in self.language.terms(clause.as_bytes().to_vec()) {
+                    // Chinese has no stemmer.
+                    self.add_word(field, term, false, found);
+                }
+                if let Some(term) = found.get_mut(first) {
+                    term.follows_punctuation = std::mem::take(&mut follows_punctuation);
+                }
+            }
+        }
     }
 
     fn add_word(&mut self, field: &Field, word: Vec<u8>, is_stemmed: bool, found: &mut Vec<Word>) {
@@ -247,8 +279,10 @@ impl Analyzer<'_> {
             stem = self.language.stem(&word).filter(|stem| stem[1..] != word);
         }
         let sound = if field.kind.is_phonetic() { text::sound(&word) } else { None };
-        found.push(Word { text: word, is_stem: false });
-        found.extend(stem.into_iter().chain(sound).map(|text| Word { text, is_stem: true }));
+        found.push(Word { text: word, is_stem: false, follows_punctuation: false });
+        for text in stem.into_iter().chain(sound) {
+            found.push(Word { text, is_stem: true, follows_punctuation: false });
+        }
         self.analysis.length = self.analysis.length.saturating_add(field.kind.frequency(false));
     }
 }

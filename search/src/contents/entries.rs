@@ -19,6 +19,12 @@ const LENGTH_MAX: usize = (1 << LENGTH_BITS) - 2;
 /// The bit that marks a term's number as that of a stem.
 pub const STEM: u32 = 1 << 31;
 
+/// The bit that marks a term of a Chinese text as the first after punctuation.
+pub const AFTER_PUNCTUATION: u32 = 1 << 30;
+
+/// The bits that hold the term's number.
+pub const TERM: u32 = !(STEM | AFTER_PUNCTUATION);
+
 /// The distance between the values of a JSON field, so that a phrase does not span them.
 const VALUE_GAP: u32 = 100;
 
@@ -54,10 +60,12 @@ impl EntriesBuilder {
 /// An occurrence of a word or of a stem.
 #[derive(Clone, Copy)]
 pub struct Token {
-    /// The term's number, without the [`STEM`] bit.
+    /// The term's number, with only the [`TERM`] bits.
     pub term: u32,
     pub field: usize,
     pub is_stem: bool,
+    /// See [`AFTER_PUNCTUATION`].
+    pub follows_punctuation: bool,
     /// Counts the words of all TEXT fields, from 1. A stem has the position of its word.
     pub position: u32,
 }
@@ -122,7 +130,8 @@ impl Entries {
             for word in words {
                 let is_stem = word & STEM != 0;
                 position = position.wrapping_add(u32::from(!is_stem));
-                visit(Token { term: word & !STEM, field, is_stem, position });
+                let follows_punctuation = word & AFTER_PUNCTUATION != 0;
+                visit(Token { term: word & TERM, field, is_stem, follows_punctuation, position });
             }
         }
     }

@@ -9,7 +9,7 @@ use roaring::RoaringBitmap;
 
 use super::analysis::{Analysis, Failure, Values, Word, analyze};
 use super::dictionary::shared_bytes;
-use super::entries::{Entries, EntriesBuilder, STEM};
+use super::entries::{AFTER_PUNCTUATION, Entries, EntriesBuilder, STEM, TERM};
 use super::postings::{FieldMask, Occurrences};
 use super::{Contents, Document, Norm, ValueIndex};
 use crate::budget::Budget;
@@ -223,7 +223,7 @@ impl Contents {
             }
             match &mut index.values {
                 ValueIndex::None if keeps_words => {}
-                ValueIndex::None => words.extend(entries.words(field).map(|word| word & !STEM)),
+                ValueIndex::None => words.extend(entries.words(field).map(|word| word & TERM)),
                 ValueIndex::Tags(tags) => tags.remove(entries.words(field).collect(), number),
                 ValueIndex::Numbers(numbers) => {
                     for key in entries.numbers(field) {
@@ -303,7 +303,10 @@ impl Contents {
                 (Values::Missing, _) => _ = Arc::make_mut(&mut index.missing).insert(number),
                 (Values::Words(words), _) => {
                     let intern = |word: &Word| {
-                        self.words.intern(&word.text) | if word.is_stem { STEM } else { 0 }
+                        let stem = if word.is_stem { STEM } else { 0 };
+                        let punctuation =
+                            if word.follows_punctuation { AFTER_PUNCTUATION } else { 0 };
+                        self.words.intern(&word.text) | stem | punctuation
                     };
                     entries.push(field, &words.iter().map(intern).collect::<Vec<_>>());
                     has_words = true;

@@ -327,10 +327,12 @@ impl Evaluator<'_> {
         let proximity = Proximity {
             slop: proximity.slop.or(general.slop),
             is_ordered: proximity.is_ordered || general.is_ordered,
+            is_word: proximity.is_word,
         };
         if proximity != Proximity::default() {
             let contents = self.contents;
             let mut positions = proximity::Positions::new(children.iter().collect());
+            positions.counts_punctuation = proximity.is_word;
             let is_close =
                 |document| proximity::is_close(positions.of(contents, document), proximity);
             documents = self.filter(&documents, children.len(), is_close)?;

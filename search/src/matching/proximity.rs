@@ -22,25 +22,34 @@ pub(super) struct Positions<'a> {
     /// Most tokens are rejected by this alone.
     term_bits: u64,
     lists: Vec<Vec<u32>>,
+    /// Whether punctuation in a Chinese text takes a position.
+    pub counts_punctuation: bool,
 }
 
 impl<'a> Positions<'a> {
     pub fn new(nodes: Vec<&'a Matched>) -> Positions<'a> {
         let term_bits = nodes.iter().fold(0, |bits, node| bits | node.term_bits());
-        Positions { lists: vec![Vec::new(); nodes.len()], nodes, term_bits }
+        Positions {
+            lists: vec![Vec::new(); nodes.len()],
+            nodes,
+            term_bits,
+            counts_punctuation: false,
+        }
     }
 
     /// Returns each node's positions in ascending order. A node without any is left out. The
     /// document must match all nodes.
     pub fn of(&mut self, contents: &Contents, document: u32) -> &[Vec<u32>] {
         self.lists.iter_mut().for_each(Vec::clear);
+        let mut punctuation = 0;
         contents.tokens(document, |token| {
+            punctuation += u32::from(self.counts_punctuation && token.follows_punctuation);
             if self.term_bits >> (token.term % u64::BITS) & 1 == 0 {
                 return;
             }
             for (node, list) in self.nodes.iter().zip(&mut self.lists) {
                 if node.has(token) {
-                    list.push(token.position);
+                    list.push(token.position.wrapping_add(punctuation));
                 }
             }
         });
@@ -109,7 +118,7 @@ mod tests {
     #[test]
     fn slop_counts_the_words_in_between() {
         let close = |lists: &[Vec<u32>], slop, is_ordered| {
-            is_close(lists, Proximity { slop: Some(slop), is_ordered })
+            is_close(lists, Proximity { slop: Some(slop), is_ordered, is_word: false })
         };
         let lists = [vec![1, 9], vec![4, 8]];
         assert!(close(&lists, 0, false), "8 and 9 are adjacent in any order");

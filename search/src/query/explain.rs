@@ -159,7 +159,7 @@ impl Writer<'_> {
                 );
                 self.line(format!("VECTOR {text}"));
             }
-            Test::And { children, proximity: Proximity::PHRASE } => {
+            Test::And { children, proximity: Proximity::PHRASE | Proximity::WORD } => {
                 self.children("EXACT {", children)
             }
             Test::And { children, proximity } => {

@@ -93,6 +93,8 @@ pub struct Proximity {
     pub slop: Option<u32>,
     /// Whether they must be in the order of the query.
     pub is_ordered: bool,
+    /// Whether they are the characters of one Chinese word. Punctuation then counts as a word.
+    pub is_word: bool,
 }
 
 /// The vector and the options of a KNN or VECTOR_RANGE clause.
@@ -112,7 +114,10 @@ pub struct VectorClause {
 
 impl Proximity {
     /// Adjacent words in the order of the query, as in quotes.
-    pub const PHRASE: Proximity = Proximity { slop: Some(0), is_ordered: true };
+    pub const PHRASE: Proximity = Proximity { slop: Some(0), is_ordered: true, is_word: false };
+
+    /// A phrase without punctuation between its terms.
+    pub const WORD: Proximity = Proximity { is_word: true, ..Proximity::PHRASE };
 }
 
 impl From<Test> for Node {

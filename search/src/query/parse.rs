@@ -357,6 +357,10 @@ impl<'a> Parser<'a> {
         let pattern = Pattern::affix(has_star_before, word, has_star_after);
         let is_kept = |word: &Vec<u8>| self.keeps_stop_words || !self.definition.is_stop_word(word);
         let phrase_of = |words: Vec<Vec<u8>>| {
+            let proximity = match &words[..] {
+                [word] if !text::has_inner_punctuation(word) => Proximity::WORD,
+                _ => Proximity::PHRASE,
+            };
             let terms: Vec<_> =
                 words.into_iter().flat_map(|word| language.terms(word)).filter(is_kept).collect();
             let count = terms.len();
@@ -365,7 +369,7 @@ impl<'a> Parser<'a> {
                 let is_open_after = has_star_after && number == count;
                 node(Pattern::affix(is_open_before, term, is_open_after), false)
             });
-            let phrase = |children| Test::And { children, proximity: Proximity::PHRASE };
+            let phrase = |children| Test::And { children, proximity };
             joined(nodes.collect(), phrase).or(Some(Test::Nothing.into()))
         };
         Ok(match (pattern, quoted) {

@@ -159,6 +159,27 @@ fn chinese_words_match_without_spaces() {
         );
 }
 
+/// Regression: a word must not match the end of one clause and the start of the next.
+#[test]
+fn a_chinese_word_does_not_match_across_punctuation() {
+    let fixture = Fixture::new("LANGUAGE chinese SCHEMA t TEXT n NUMERIC").with(&[
+        "HSET a n 1 t 好，编程。",
+        "HSET b n 2 t 改编，程序",
+        "HSET c n 3 t 改编,程序",
+        r#"HSET d n 4 t "改编。 程序""#,
+        r#"HSET e n 5 t "编 程""#,
+    ]);
+    fixture.check(
+        r#"FT.SEARCH i 编程 NOCONTENT SORTBY n => 2 a e
+        FT.SEARCH i 编程。 NOCONTENT SORTBY n => 2 a e
+        FT.SEARCH i 程序 NOCONTENT SORTBY n => 3 b c d
+        FT.SEARCH i 改编，程序 NOCONTENT SORTBY n => 3 b c d
+        FT.SEARCH i "\"改编 程序\"" NOCONTENT SORTBY n => 3 b c d"#,
+    );
+    let changed = fixture.with(&["HSET b t 改编程序", "DEL c"]);
+    changed.check("FT.SEARCH i 编程 NOCONTENT SORTBY n => 3 a b e");
+}
+
 #[test]
 fn phonetic_fields_match_by_sound() {
     let mut fixture = Fixture::new("SCHEMA p TEXT PHONETIC dm:en t TEXT")

@@ -30,6 +30,18 @@ pub fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
+/// Whether a character of a [word](words) separates the clauses of a Chinese text. An ASCII
+/// character does not, because it is in a word only if it is a letter, a digit, `_` or escaped.
+pub fn is_chinese_punctuation(character: char) -> bool {
+    !character.is_ascii() && !character.is_alphanumeric() && !character.is_whitespace()
+}
+
+/// Whether `word` has [such a character](is_chinese_punctuation) between two others.
+pub fn has_inner_punctuation(word: &[u8]) -> bool {
+    let word = String::from_utf8_lossy(word);
+    word.trim_matches(is_chinese_punctuation).contains(is_chinese_punctuation)
+}
+
 /// Returns the length of the word at the start of `text`. A backslash makes any byte part of it.
 pub fn word_len(text: &[u8]) -> usize {
     let mut len = 0;
