@@ -52,6 +52,8 @@ pub(crate) enum JsonStyle {
     Array,
     /// The same, but one scalar is returned as it is, as dialect 3 does for a SORTABLE field.
     ArrayOrScalar,
+    /// Like `Array`, but missing unless `Item` would leave out values.
+    Several,
 }
 
 impl Source {
@@ -209,8 +211,16 @@ impl<'a> Reader<'a> {
         });
         let Some(first) = first else { return Ok(Value::Missing) };
         let is_scalar = matches.len() == 1 && !first.is_array();
+        let is_array = match style {
+            JsonStyle::Text | JsonStyle::Typed | JsonStyle::Item => false,
+            JsonStyle::Array => true,
+            JsonStyle::ArrayOrScalar => !is_scalar,
+            JsonStyle::Several if matches.len() > 1 => true,
+            JsonStyle::Several if first.is_array() && first.items().nth(1).is_some() => true,
+            JsonStyle::Several => return Ok(Value::Missing),
+        };
         Ok(match first.kind() {
-            _ if style == JsonStyle::Array || style == JsonStyle::ArrayOrScalar && !is_scalar => {
+            _ if is_array => {
                 let texts: Vec<_> = matches.into_iter().map(read::text).collect();
                 Value::text([&b"["[..], &texts.join(&b','), b"]"].concat())
             }

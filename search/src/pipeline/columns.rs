@@ -42,6 +42,8 @@ pub enum Load {
     Path(String),
     /// The same to be computed with. Even dialect 3 then takes only a JSON path's first match.
     First(String),
+    /// All values at a JSON path, or a missing value unless there are several.
+    Several(String),
     /// A SORTABLE field of a JSON document, as it is stored and to be computed with.
     Sortable(String),
     /// The index's column of a NUMERIC or SORTABLE field.
@@ -140,6 +142,7 @@ impl Loader {
             }
             Load::Path(path) => self.stored(path, self.style, document, budget)?,
             Load::First(path) => self.stored(path, first_style, document, budget)?,
+            Load::Several(path) => self.stored(path, JsonStyle::Several, document, budget)?,
             Load::Sortable(path) => self.stored(path, sortable_style, document, budget)?,
             Load::Column(field) | Load::Folded(field) => {
                 budget.spend(1, COLUMN_NS)?;

@@ -15,6 +15,7 @@ use reducers::Reducer;
 use ringfort_resp::error::Error;
 
 use crate::schema::Definition;
+use crate::value::{Row, Value};
 use crate::words::{Words, invalid, shown};
 
 const STEPS_MAX: usize = 256;
@@ -30,6 +31,14 @@ pub struct Pipeline {
     scopes: Vec<Vec<Column>>,
     pub loads_all: bool,
     steps: Vec<Step>,
+    full_values: Vec<FullValue>,
+}
+
+/// A shown column that has only the `first` value of a JSON path, and a hidden one with `all`.
+#[derive(Clone, Copy)]
+struct FullValue {
+    first: usize,
+    all: usize,
 }
 
 /// A pipeline for several shards.
@@ -95,7 +104,12 @@ pub fn limit(words: &mut Words) -> Result<(usize, usize), Error> {
 
 impl Pipeline {
     pub fn new(columns: Vec<Column>) -> Pipeline {
-        Pipeline { scopes: vec![columns], loads_all: false, steps: Vec::new() }
+        Pipeline {
+            scopes: vec![columns],
+            loads_all: false,
+            steps: Vec::new(),
+            full_values: Vec::new(),
+        }
     }
 
     /// The columns that are loaded from each document.
@@ -129,9 +143,43 @@ impl Pipeline {
             }
             _ => {}
         }
-        let with_steps =
-            |steps| Pipeline { scopes: self.scopes.clone(), loads_all: self.loads_all, steps };
+        let with_steps = |steps| Pipeline { steps, ..self.clone() };
         Stages { on_shards: with_steps(first), on_coordinator: with_steps(rest) }
+    }
+
+    /// Steps compute with a JSON path's first value, but a reply in dialect 3 must have all values.
+    /// This loads them into hidden columns. Those come last, so that the rows of an earlier
+    /// release's shard still fit. Call it after [`Pipeline::parse`].
+    pub fn load_full_values(&mut self, definition: &Definition) {
+        // The rows of groups have no document's values.
+        let [columns] = &mut self.scopes[..] else { return };
+        for first in 0..columns.len() {
+            let path = match &columns[first].load {
+                Load::First(path) => path.clone(),
+                Load::Column(field) | Load::Folded(field) => definition.fields[*field].path.clone(),
+                _ => continue,
+            };
+            let is_computed = self.steps.iter().any(|step| match step {
+                Step::Evaluate(evaluation) => evaluation.column == Some(first),
+                _ => false,
+            });
+            if is_computed {
+                continue;
+            }
+            self.full_values.push(FullValue { first, all: columns.len() });
+            let load = Load::Several(path);
+            columns.push(Column { name: String::new(), load, is_shown: false });
+        }
+    }
+
+    /// Moves the [full values](Pipeline::load_full_values) into the shown columns of a `row` that
+    /// has passed all steps.
+    fn show_full_values(&self, row: &mut Row) {
+        for FullValue { first, all } in &self.full_values {
+            if *row.get(*all) != Value::Missing {
+                row.values.swap(*first, *all);
+            }
+        }
     }
 
     /// Keeps at most `count` rows, unless the last steps have their own limit.

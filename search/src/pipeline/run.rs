@@ -143,7 +143,10 @@ impl Running {
         reply: &mut Reply,
         budget: &mut Budget,
     ) -> Result<usize, Error> {
-        let rows = self.take(count, budget)?;
+        let mut rows = self.take(count, budget)?;
+        for row in &mut rows {
+            self.pipeline.show_full_values(row);
+        }
         write_results(reply, self.total, &rows, 1, |reply, row| {
             if reply.is_resp3() {
                 reply.simple("extra_attributes");

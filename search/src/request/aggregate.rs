@@ -14,6 +14,7 @@ use crate::matching::{Selection, View};
 use crate::pipeline::columns::{Column, Load, Loader};
 use crate::pipeline::run::Running;
 use crate::pipeline::{Pipeline, Stages};
+use crate::schema::KeyType;
 use crate::source::JsonStyle;
 use crate::value::Part;
 use crate::words::{Words, invalid};
@@ -93,13 +94,11 @@ impl Aggregate {
                 .collect(),
         );
         pipeline.parse(options.definition(), Words::new(&steps))?;
-        Ok(Aggregate {
-            selection,
-            scoring: options.scoring.clone(),
-            style: options.json_style(JsonStyle::Typed),
-            pipeline,
-            cursor,
-        })
+        let style = options.json_style(JsonStyle::Typed);
+        if style == JsonStyle::Array && options.definition().key_type == KeyType::Json {
+            pipeline.load_full_values(options.definition());
+        }
+        Ok(Aggregate { selection, scoring: options.scoring.clone(), style, pipeline, cursor })
     }
 
     fn loader(&self, view: &View, budget: &mut Budget) -> Result<Loader, Error> {

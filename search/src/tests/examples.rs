@@ -128,6 +128,25 @@ fn json_paths_may_have_several_values() {
         );
 }
 
+/// Regression: a NUMERIC field, and a property that a step uses, must keep all their values.
+#[test]
+fn an_aggregation_in_dialect_3_computes_with_the_first_value_and_returns_all() {
+    Fixture::new("ON JSON SCHEMA $.t[*] AS t TAG $.n AS n NUMERIC")
+        .with(&[
+            r#"JSON.SET a $ "{\"t\":[\"x\",\"y\"],\"n\":[10,1]}""#,
+            r#"JSON.SET b $ "{\"t\":[\"z\"],\"n\":9}""#,
+        ])
+        .check(
+            r#"FT.AGGREGATE i @t:{x} LOAD 1 @n DIALECT 3 => 1 [n [10,1]]
+            FT.AGGREGATE i @t:{x} LOAD 1 @n DIALECT 2 => 1 [n 10]
+            FT.AGGREGATE i * SORTBY 1 @n DIALECT 3 => 2 [n 9] [n [10,1]]
+            FT.AGGREGATE i * FILTER "@t=='x'" DIALECT 3 => 1 [t ["x","y"]]
+            FT.AGGREGATE i @t:{x} APPLY @n+1 AS m DIALECT 3 => 1 [n [10,1] m 11]
+            FT.AGGREGATE i @t:{x} APPLY @n+1 AS n DIALECT 3 => 1 [n 11]
+            FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n AS s DIALECT 3 => 1 [s 19]"#,
+        );
+}
+
 #[test]
 fn expired_keys_and_fields_are_hidden_before_they_are_deleted() {
     let mut fixture = shop().with(&["PEXPIRE a 10", "HPEXPIRE b 10 FIELDS 1 name"]);
