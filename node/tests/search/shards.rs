@@ -226,6 +226,8 @@ fn a_backend_that_was_used_elsewhere_gets_the_indexes() {
     assert_eq!(run(&mut live.connect(), "FT._LIST").texts(), ["i", "trial"]);
     assert!(live.wait_for_log("Another node has created the index \"trial\""));
     assert!(spare.wait_for_log("Another node has changed the index \"i\""));
+    assert!(spare.wait_for_log("its index \"i\" was defined as SCHEMA x TAG."));
+    assert!(!live.log().contains("have replaced conflicting ones"));
 }
 
 /// Regression: a server with more keys must not replace the index of those that it joins.

@@ -88,7 +88,7 @@ impl Item {
     }
 
     /// An index and an alias cannot have the same name.
-    fn rival(&self) -> Option<Item> {
+    pub(super) fn rival(&self) -> Option<Item> {
         match self.kind {
             ItemKind::Index => Some(Item::new(ItemKind::Alias, &self.name)),
             ItemKind::Alias => Some(Item::new(ItemKind::Index, &self.name)),

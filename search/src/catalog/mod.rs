@@ -4,6 +4,7 @@ mod conflicts;
 mod copies;
 mod encoding;
 pub mod installation;
+mod losses;
 pub mod merge;
 pub mod recent;
 pub mod recipients;

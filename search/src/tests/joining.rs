@@ -104,6 +104,47 @@ fn a_definition_prevails_over_that_of_a_server_without_keys_or_of_a_smaller_mino
     assert!(servers[2].has_field("i", "own") && !servers[2].is_disputed("i"));
 }
 
+/// Joins the `servers`, and returns what each has lost.
+fn losses_of_join(servers: &mut [Server]) -> Vec<Vec<String>> {
+    let before = servers.to_vec();
+    join(servers);
+    let pairs = servers.iter().zip(&before);
+    pairs.map(|(after, before)| after.catalog.losses(&before.catalog)).collect()
+}
+
+/// Regression: a definition that is replaced must be reported, so that it can be restored.
+#[test]
+fn only_the_server_whose_definition_is_replaced_reports_a_loss() {
+    let foreign = r#"FT.CREATE i FILTER "@n > 1" SCHEMA n NUMERIC"#;
+    let losses = losses_of_join(&mut [server("a:1", 5, &[OWN]), server("b:1", 0, &[foreign])]);
+    assert!(losses[0].is_empty());
+    assert_eq!(losses[1], [r#"index "i" was defined as FILTER "@n > 1" SCHEMA n NUMERIC"#]);
+}
+
+#[test]
+fn a_copy_reports_its_discarded_changes_but_a_missed_change_is_no_loss() {
+    let mut original = server("a:1", 5, &[]);
+    let fleet = ["a:1", "b:1"];
+    original.define(OWN, &fleet);
+    original.define("FT.DICTADD d one two", &fleet);
+    let second = Server { address: "b:1", ..original.clone() };
+    let mut copy = Server { address: "c:1", ..original.clone() };
+    copy.define("FT.SYNUPDATE i 1 big large", &["c:1"]);
+    copy.define("FT.DICTADD d three", &["c:1"]);
+    let losses = losses_of_join(&mut [original.clone(), second.clone(), copy]);
+    assert!(losses[0].is_empty() && losses[1].is_empty());
+    assert_eq!(
+        losses[2],
+        [r#"index "i" has lost 2 of its synonyms"#, r#"dictionary "d" has lost 1 of its words"#]
+    );
+
+    for line in ["FT.DICTDEL d one", "FT.DROPINDEX i", FOREIGN] {
+        original.define(line, &fleet);
+    }
+    let losses = losses_of_join(&mut [original, second]);
+    assert!(losses.iter().all(Vec::is_empty), "{losses:?}");
+}
+
 #[test]
 fn equivalent_indexes_and_dictionaries_get_the_words_of_both() {
     let first = server("a:1", 5, &[OWN, "FT.SYNUPDATE i 1 big large", "FT.DICTADD d one"]);

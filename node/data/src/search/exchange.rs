@@ -82,6 +82,12 @@ async fn install_catalog(
         // The log had them before the restart.
         if !is_data_partial(&*client.worker.borrow()) {
             log_differences(catalog.differences(&indexes.catalog));
+            for loss in catalog.losses(&indexes.catalog) {
+                ringfort_server::warning!(
+                    "The other shards' search definitions have replaced conflicting ones of this \
+                     shard: its {loss}. If that is still needed, define it again for all shards"
+                );
+            }
             for error in catalog.new_disputes(&indexes.catalog) {
                 let reason = error.0.trim_start_matches("ERR ");
                 ringfort_server::warning!("Queries across the shards fail, because {reason}");
