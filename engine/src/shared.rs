@@ -9,6 +9,7 @@ use ringfort_core::account::Account;
 use ringfort_core::clients::pubsub::Directory;
 use ringfort_core::keyspace::view::SharedKeyspace;
 use ringfort_replication::log::Log;
+use ringfort_script::SharedCjsonSettings;
 use ringfort_server::facts::Fact;
 
 use crate::admission::Restrictions;
@@ -43,6 +44,9 @@ pub struct EngineShared {
     pub scripts: scripts::Cache,
     pub functions: Arc<Fact<scripts::Functions>>,
     pub stateful_libraries: scripts::StatefulLibraries,
+    /// As in Redis, scripts and functions have separate `cjson` settings.
+    pub cjson_of_scripts: SharedCjsonSettings,
+    pub cjson_of_functions: SharedCjsonSettings,
     /// The long-running scripts.
     pub running: Mutex<scripts::Running>,
     /// The peak of the node's allocated memory.
@@ -85,6 +89,8 @@ impl EngineShared {
             scripts: scripts::Cache::default(),
             functions: Arc::new(Fact::new(scripts::Functions::default())),
             stateful_libraries: scripts::StatefulLibraries::default(),
+            cjson_of_scripts: SharedCjsonSettings::default(),
+            cjson_of_functions: SharedCjsonSettings::default(),
             running: Mutex::default(),
             peak_memory_bytes: AtomicI64::new(0),
             peak_memory_time_s: AtomicI64::new(0),

@@ -15,6 +15,7 @@ use crate::api::{self, RegisteredFunction};
 use crate::context::{ScriptContext, pulse};
 use crate::coroutine::ScriptCoroutine;
 use crate::libraries;
+use crate::libraries::json::shared::{CjsonChanges, CjsonSettings};
 use crate::lua::{LuaError, LuaState, LuaType, Reference, Results, Stack};
 use crate::reply;
 use crate::sandbox::Sandbox;
@@ -70,6 +71,8 @@ pub struct ScriptOutcome {
     pub is_counted: bool,
     /// Whether the script's reply exceeded the size limit and was truncated.
     pub is_cut: bool,
+    /// For the scripts that start later.
+    pub cjson_changes: CjsonChanges,
 }
 
 /// Identifies a script or function in error messages.
@@ -101,6 +104,8 @@ pub struct ScriptInvocation<'a> {
     pub reply_bytes_max: usize,
     /// Seeds `math.random`, if this is the interpreter's first call.
     pub random_seed: u64,
+    /// As earlier scripts have left them.
+    pub cjson_settings: CjsonSettings,
 }
 
 impl Interpreter {
@@ -257,7 +262,8 @@ impl Interpreter {
         let mut state = self.state.borrow_mut();
         state.watch(HOOK_INSTRUCTIONS);
         let mut stack = state.stack();
-        libraries::begin(&mut stack);
+        let cjson_settings = call.cjson_settings;
+        cjson_settings.install(&mut stack);
         libraries::random::seed_once(&mut stack, call.random_seed);
         stack.set_top(0);
         stack.push_referred(&self.error_handler);
@@ -302,6 +308,7 @@ impl Interpreter {
                 Reply::new(&mut bytes, protocol).error_line(&[b"ERR ", &reason[..]].concat());
             }
             outcome.reply = bytes;
+            outcome.cjson_changes = cjson_settings.changes(&stack);
         });
     }
 

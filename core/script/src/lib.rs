@@ -26,6 +26,7 @@ mod tests;
 pub use api::RegisteredFunction;
 pub use flags::{FunctionFlags, Script, is_name, read_library, read_script};
 pub use interpreter::{IdleInterpreter, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
+pub use libraries::json::shared::{CjsonChanges, CjsonSettings, SharedCjsonSettings};
 pub use lua::Reference;
 use ringfort_resp::Protocol;
 use ringfort_resp::args::Args;

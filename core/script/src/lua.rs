@@ -34,9 +34,6 @@ pub enum Library {
     Os,
 }
 
-/// Pseudo-index of the Lua registry, a table that scripts cannot access.
-pub const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
-
 /// Result count that makes a call return all its results (`LUA_MULTRET`).
 pub const ALL: c_int = ffi::LUA_MULTRET;
 
@@ -117,7 +114,7 @@ pub type PeriodicHook = fn(&Stack) -> Result<(), LuaError>;
 
 /// The number of integer slots in a Lua state where libraries such as `math.random` keep their
 /// state.
-const KEPT: usize = 8;
+const KEPT: usize = 11;
 
 /// Data attached to a Lua state: memory accounting, and the context that Rust functions need.
 struct LuaStateData {

@@ -110,6 +110,7 @@ impl Runner {
             protocol,
             reply_bytes_max: 1 << 20,
             random_seed: 0,
+            cjson_settings: Default::default(),
         };
         self.machine.begin(&function, call);
         let outcome = loop {

@@ -15,7 +15,9 @@ use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
-use ringfort_script::{FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
+use ringfort_script::{
+    FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome, SharedCjsonSettings,
+};
 use ringfort_server::facts::{LocalVersion, Version};
 use ringfort_server::{Role, Scheduler, lock};
 use ringfort_store::number_set::NumberSet;
@@ -198,6 +200,7 @@ impl<N: Node> Worker<N> {
             protocol: context.protocol,
             reply_bytes_max: self.keyspace().settings.reply_limit(context.caller.is_subscriber),
             random_seed,
+            cjson_settings: self.cjson_settings(&name).current(),
         };
         let (machine, home, tables) = match (&name, functions) {
             (ScriptName::Function(name), Some(all)) if is_stateful => {
@@ -250,6 +253,13 @@ impl<N: Node> Worker<N> {
             reports: Reports::default(),
         };
         Ok(Some(ScriptRun { machine, home, tables, progress, name, started }))
+    }
+
+    fn cjson_settings(&self, name: &ScriptName) -> &SharedCjsonSettings {
+        match name {
+            ScriptName::Script(_) => &self.shared().cjson_of_scripts,
+            ScriptName::Function(_) => &self.shared().cjson_of_functions,
+        }
     }
 
     /// Borrows the interpreter of the stateful libraries, and prepares the call in it.
@@ -375,7 +385,7 @@ impl<N: Node> Worker<N> {
         command: &Command,
         narrowed: Option<&LockedKeys>,
     ) -> SliceOutcome {
-        let ScriptRun { machine, home, tables, progress, .. } = run;
+        let ScriptRun { machine, home, tables, progress, name, .. } = run;
         let count = number::parse_count(command.args.at(2)).expect("the script has begun");
         let keys = command.args.from(3).first(count);
         progress.slice_ends = Ticks::now().plus_ns(progress.slice_ns());
@@ -410,6 +420,7 @@ impl<N: Node> Worker<N> {
                 SliceOutcome::Restart(restart)
             }
             (Some(mut outcome), None) => {
+                self.cjson_settings(name).apply(&outcome.cjson_changes);
                 if let Some(error) = progress.redirection.take() {
                     outcome.reply.clear();
                     Reply::new(&mut outcome.reply, progress.context.protocol).error(&error);

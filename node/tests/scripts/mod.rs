@@ -2,6 +2,7 @@
 
 mod atomicity;
 mod busy_primary;
+mod cjson_settings;
 mod eviction;
 mod in_clients;
 mod pause;

@@ -17,10 +17,6 @@ pub mod text;
 /// `math.random` and `cjson` keep their state.
 pub mod kept {
     pub const RANDOM: usize = 0;
+    /// The first of ten, one for each setting.
     pub const JSON: usize = 1;
-}
-
-/// Resets the `cjson` settings changed by the previous Lua script. Call this before each script.
-pub fn begin(stack: &mut crate::lua::Stack) {
-    stack.keep(kept::JSON, 0);
 }

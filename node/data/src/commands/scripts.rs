@@ -50,6 +50,7 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
             // A running transaction may have an EVALSHA to come.
             let locked = client.enter(all_stripes()).await?;
             client.worker.borrow().shared().scripts.clear();
+            client.worker.borrow().shared().cjson_of_scripts.reset();
             on_all_workers(&client.worker, |worker| worker.scripts_mut().forget_all()).await;
             client.leave(locked);
             Ok(client.reply(|reply| reply.ok()))
@@ -181,6 +182,7 @@ async fn run_subcommand(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         b"flush" => {
             check_flush_mode(&parts, "FUNCTION FLUSH only supports SYNC|ASYNC option")?;
             change(client, args, |_| Ok(Functions::default())).await?;
+            client.worker.borrow().shared().cjson_of_functions.reset();
             Ok(client.reply(|reply| reply.ok()))
         }
         b"restore" => {

@@ -1,12 +1,13 @@
 //! The `cjson` library: converts between Lua values and JSON.
 //!
-//! Matches the behaviour of lua-cjson 2.1.0 in Redis 7.0, except that settings are reset after each
-//! script. `decode_array_with_array_mt` is from Redis 8.
+//! Matches the behaviour of lua-cjson 2.1.0 in Redis 7.0. `decode_array_with_array_mt` is from
+//! Redis 8.
 
 mod decode;
 mod encode;
 mod number;
 mod settings;
+pub mod shared;
 
 use crate::lua::{Callable, Results, Stack};
 

@@ -3,10 +3,10 @@
 use super::SETTINGS;
 use crate::libraries::arguments::{integer, refused, text};
 use crate::libraries::kept;
-use crate::lua::{LuaError, LuaType, REGISTRY, Results, Stack};
+use crate::lua::{LuaError, LuaType, Results, Stack};
 
-/// The registry key of the global `cjson` settings table.
-const SHARED: &str = "cjson";
+/// The number of [`Setting`]s, which count from 1.
+pub const SETTINGS_LEN: usize = Setting::MarksArrays as usize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
@@ -53,10 +53,10 @@ impl Setting {
 
     /// Returns the setting's value for the `cjson` instance of the running function.
     pub fn get(self, stack: &mut Stack) -> i32 {
-        if stack.kind(SETTINGS) != LuaType::Table && stack.kept(kept::JSON) == 0 {
-            return self.default();
+        if stack.kind(SETTINGS) != LuaType::Table {
+            return stack.kept(self.kept_index()) as i32 ^ self.default();
         }
-        push_table(stack);
+        stack.push_copy(SETTINGS);
         stack.get_element(-1, self as usize);
         let value = stack.number(-1);
         stack.pop(2);
@@ -64,25 +64,19 @@ impl Setting {
     }
 
     fn set(self, stack: &mut Stack, value: i32) {
-        push_table(stack);
+        if stack.kind(SETTINGS) != LuaType::Table {
+            return stack.keep(self.kept_index(), (value ^ self.default()) as u64);
+        }
+        stack.push_copy(SETTINGS);
         stack.push_number(value.into());
         stack.set_element(-2, self as usize);
         stack.pop(1);
     }
-}
 
-/// Pushes the settings table of the running function's `cjson` instance.
-fn push_table(stack: &mut Stack) {
-    if stack.kind(SETTINGS) == LuaType::Table {
-        stack.push_copy(SETTINGS);
-    } else if stack.kept(kept::JSON) == 0 {
-        // Any table in the registry is left over from an earlier script, so replace it.
-        stack.push_table(0, 0);
-        stack.push_copy(-1);
-        stack.set_field(REGISTRY, SHARED);
-        stack.keep(kept::JSON, 1);
-    } else {
-        stack.get_field(REGISTRY, SHARED);
+    /// Returns where the global `cjson` keeps this setting, in the form of
+    /// [`CjsonSettings`](super::shared::CjsonSettings). Only `cjson.new` makes a settings table.
+    fn kept_index(self) -> usize {
+        kept::JSON + self as usize - 1
     }
 }
 
@@ -180,8 +174,6 @@ fn choose(stack: &mut Stack, at: i32, setting: Setting, options: &[&str]) -> Res
 #[cfg(test)]
 mod tests {
     use super::super::tests::check;
-    use crate::libraries::kept;
-    use crate::lua::LuaState;
 
     #[test]
     fn settings_can_be_read_and_changed() {
@@ -229,26 +221,6 @@ mod tests {
             "decode_invalid_numbers",
             1,
             "invalid option 'null'",
-        );
-    }
-
-    #[test]
-    fn settings_are_reset_for_the_next_script() {
-        let mut state = LuaState::new(1 << 20, |_| Ok(()), std::rc::Rc::new(()));
-        let mut stack = state.stack();
-        stack.push_globals();
-        super::super::push(&mut stack);
-        stack.set_field(1, "cjson");
-        let mut depths = |source: &str| {
-            stack.load(source.as_bytes(), c"@user_script").expect("source compiles");
-            stack.call(0, 1).expect("no error");
-            stack.keep(kept::JSON, 0);
-            stack.number(-1)
-        };
-        assert_eq!(depths("cjson.encode_max_depth(5) return cjson.encode_max_depth()"), Some(5.0));
-        assert_eq!(
-            depths("cjson.decode_max_depth(6) return cjson.encode_max_depth()"),
-            Some(1000.0)
         );
     }
 }
