@@ -240,6 +240,25 @@ fn a_filter_of_a_later_redis_has_only_known_options() {
     check_doubts(Dialect::Redis, Doubts::LATER_SERVER, "later release", &uncertain, &certain);
 }
 
+/// Regression: a result that a Redis primary may have rounded must be noted, for a warning.
+#[test]
+fn only_a_float_that_redis_has_computed_in_an_array_is_uncertain() {
+    for (dialect, path, is_uncertain) in [
+        (Dialect::Redis, "$.floats[0]", true),
+        (Dialect::Redis, "$.floats.*", true),
+        (Dialect::Redis, "$.integers[0]", false),
+        (Dialect::Redis, "$.float", false),
+        (Dialect::Valkey, "$.floats[0]", false),
+    ] {
+        let mut test = replica(dialect);
+        let document = r#"{"floats":[0.5],"integers":[1],"float":0.5}"#;
+        assert_eq!(test.run_words(&["JSON.SET", "k", "$", document]), "OK");
+        let reply = test.run_words(&["JSON.NUMINCRBY", "k", path, "2048"]);
+        assert!(!reply.starts_with('-'), "{path}: {reply}");
+        assert_eq!(test.keyspace.has_uncertain_float, is_uncertain, "{dialect:?} {path}");
+    }
+}
+
 #[test]
 fn a_replica_follows_valkey_where_it_differs_from_redis() {
     for (document, line, expected) in [

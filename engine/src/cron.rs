@@ -85,6 +85,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn run_periodic_cron(&mut self) {
         self.review_lock_queue();
         self.report_conflicts();
+        self.report_uncertain_float();
         self.run_active_expiry(None);
         epoch::collect();
         if self.server().id() == 0 {
@@ -104,6 +105,20 @@ impl<N: Node> Worker<N> {
         let counters = &self.shared().workers[self.server().id()];
         counters.keys.store(self.keyspace().len() as u64, Relaxed);
         counters.changes.store(self.keyspace().stats.dirty, Relaxed);
+    }
+
+    /// Warns only once, because an application that makes such a write repeats it.
+    fn report_uncertain_float(&mut self) {
+        if std::mem::take(&mut self.keyspace_mut().has_uncertain_float)
+            && !self.shared().has_reported_uncertain_float.swap(true, Relaxed)
+        {
+            ringfort_server::warning!(
+                "A JSON.NUMINCRBY, JSON.NUMMULTBY or JSON.NUMPOWBY from the primary or the AOF may \
+                 have changed a float in an array. Redis can round such a result to 16 or 32 bits \
+                 and Ringfort does not, so their copies may differ. Use JSON.SET for these \
+                 elements while Redis is the primary. This is logged only once"
+            );
+        }
     }
 
     /// Drops the abandoned RESTORE tickets of one stripe, another one each time.

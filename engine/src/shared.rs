@@ -47,6 +47,8 @@ pub struct EngineShared {
     /// As in Redis, scripts and functions have separate `cjson` settings.
     pub cjson_of_scripts: SharedCjsonSettings,
     pub cjson_of_functions: SharedCjsonSettings,
+    /// Whether the log has the warning about floats that Redis may have rounded.
+    pub(crate) has_reported_uncertain_float: AtomicBool,
     /// The long-running scripts.
     pub running: Mutex<scripts::Running>,
     /// The peak of the node's allocated memory.
@@ -91,6 +93,7 @@ impl EngineShared {
             stateful_libraries: scripts::StatefulLibraries::default(),
             cjson_of_scripts: SharedCjsonSettings::default(),
             cjson_of_functions: SharedCjsonSettings::default(),
+            has_reported_uncertain_float: AtomicBool::new(false),
             running: Mutex::default(),
             peak_memory_bytes: AtomicI64::new(0),
             peak_memory_time_s: AtomicI64::new(0),

@@ -296,6 +296,9 @@ pub struct Keyspace {
     /// Whether the running command's reply goes straight to a connection's output, so that it may
     /// leave long strings in `insertions` instead of copying them.
     pub allows_insertions: bool,
+    /// Whether a JSON write of the primary has computed a float that Redis may have rounded. A
+    /// command cannot log, so the worker's periodic work reports it.
+    pub has_uncertain_float: bool,
     pub insertions: Insertions,
     /// Whether this is the private key space of a long command, whose handler runs a second time, or
     /// of a unit that reads copies.
@@ -348,6 +351,7 @@ impl Keyspace {
             events: KeyEvents::default(),
             snapshot_omits: false,
             allows_insertions: false,
+            has_uncertain_float: false,
             insertions: Insertions::default(),
             is_private: false,
             stats: KeyspaceStats::default(),

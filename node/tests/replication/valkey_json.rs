@@ -130,3 +130,14 @@ fn a_write_with_an_uncertain_result_is_not_acknowledged() {
     assert_eq!(primary.wait_for_psync(2).1, before + 1);
     assert_eq!(replica.connect().run("EXISTS other"), Reply::Integer(0));
 }
+
+/// Regression: a replica must warn of a result that a Redis primary may have rounded.
+#[test]
+fn a_float_that_redis_may_have_rounded_is_reported() {
+    let primary = primary_with(snapshot());
+    let mut replica = Server::Ours(4).node();
+    link(&replica, &primary);
+    primary.send(&frame(&["JSON.SET", "k", "$", "[0.5]"]));
+    primary.send(&frame(&["JSON.NUMINCRBY", "k", "$[0]", "0.1"]));
+    assert!(replica.wait_for_log("may have changed a float in an array"));
+}

@@ -2,6 +2,7 @@
 
 use ringfort_core::command::context::Cx;
 use ringfort_core::command::cost;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 
@@ -52,6 +53,20 @@ fn is_common_result(args: &Args, change: &Change, integer_max: u64) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether a Redis primary may have rounded the floats that it has computed at `path`.
+///
+/// Redis rounds an element to its array's type. That type depends on the array's past and is not
+/// replicated, so rounding to a guessed one would corrupt other arrays. A Ringfort primary sends
+/// such a result as JSON.SET.
+fn may_have_rounded(dialect: Dialect, path: &[u8]) -> bool {
+    let may_be_element = match path {
+        [.., b'\'' | b'"', b']'] => false,
+        [.., b']' | b'*'] => true,
+        _ => false,
+    };
+    may_be_element && matches!(dialect, Dialect::Redis | Dialect::EarlyRedis8)
 }
 
 fn calculate(
@@ -107,6 +122,12 @@ fn calculate(
         };
         Ok((Some(Change::Replace(Value::of(Kind::Number(new)))), new))
     })?;
+    if is_from_primary
+        && may_have_rounded(cx.keys.dialect(), args.at(2))
+        && results.all.iter().any(|number| matches!(number, Some(Number::Float(_))))
+    {
+        cx.keys.keyspace.has_uncertain_float = true;
+    }
     if cx.reply.is_resp3() {
         cx.reply.array_of(results.all, |reply, number| reply.or_null(number, replies::number));
         return Ok(());
