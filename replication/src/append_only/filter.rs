@@ -76,7 +76,7 @@ impl AofFilter {
     fn begin_argument(&mut self, bytes: &[u8]) -> Option<()> {
         if self.arguments_left > 0 {
             let (length, line) = header(b'$', bytes)?;
-            self.arguments_left = self.arguments_left - 1;
+            self.arguments_left -= 1;
             self.bytes_left = line + length + 2;
             return Some(());
         }

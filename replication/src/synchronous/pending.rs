@@ -81,7 +81,7 @@ impl PendingWrites {
                 }
             }
             bytes = &bytes[batch.end(last)..];
-            offset = offset + batch.end(last) as u64;
+            offset += batch.end(last) as u64;
         }
     }
 
