@@ -175,19 +175,22 @@ pub async fn run_in_unit<N: Node>(
         unit.with(|worker| worker.release_loaded(loaded, &context));
         return Vec::new();
     }
-    let (job, taken_entries) = unit.with(|worker| {
+    let (job, taken_entries, sizes) = unit.with(|worker| {
+        let sizes = worker.sizes_before(&command);
         let before = thread_dataset_bytes();
         let job = worker.begin_job(&command, context);
         // The entries that the job takes out of the databases still count.
         let taken_entries = DatasetCharge::new(before - thread_dataset_bytes());
         worker.release_loaded(loaded, &context);
-        (job, taken_entries)
+        (job, taken_entries, sizes)
     });
     drop(read_reservation);
     let finished = run(worker, job, compute_permit, context.protocol, None).await;
     unit.with(|worker| {
         drop(taken_entries);
-        worker.finish_job(&command, context, finished, reports)
+        let reply = worker.finish_job(&command, context, finished, reports);
+        worker.note_growth(&sizes);
+        reply
     })
 }
 

@@ -173,14 +173,8 @@ pub(super) fn install(
 }
 
 /// Lists the keys of a write that has `loaded` values, if its [unit](super::units) keeps such a list.
-fn note_loaded_keys(keyspace: &mut Keyspace, command: &Command, loaded: &[Loaded]) {
+fn note_loaded_keys(keyspace: &mut Keyspace, loaded: &[Loaded]) {
     let Some(list) = &mut keyspace.loaded_keys else { return };
-    // A command such as RENAME leaves the value at another of its keys.
-    if command.spec.only_key().is_none() {
-        for name in command.keys() {
-            list.push(keyspace.hasher.key(name).fingerprint(), 0);
-        }
-    }
     for value in loaded {
         list.push(keyspace.hasher.key(&value.key).fingerprint(), value.memory_bytes);
     }
@@ -234,11 +228,15 @@ impl<N: Node> Worker<N> {
         };
         let cold_values = loaded.len() as u64;
         if command.spec.may_write() && !loaded.is_empty() {
-            note_loaded_keys(self.keyspace_mut(), command, &loaded);
+            note_loaded_keys(self.keyspace_mut(), &loaded);
             loaded.drain(..).for_each(|value| self.keep_loaded(value));
         }
         let hits_before = self.keyspace().stats.keyspace_hits;
-        let attempted = self.attempt_in_memory(admitted, out, reports);
+        let attempted = if self.keyspace().loaded_keys.is_some() {
+            self.attempt_noting_growth(admitted, out, reports)
+        } else {
+            self.attempt_in_memory(admitted, out, reports)
+        };
         let stats = &mut self.keyspace_mut().stats;
         stats.cold_hits += match attempted {
             // Its job counts the hits.

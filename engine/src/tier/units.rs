@@ -4,9 +4,13 @@
 //! demotion away from its keys. One that changes many cold values would bring them all into memory.
 //! So before each wait for a value, it moves those that it has loaded first back to the tier. It
 //! keeps the latest, which it may well change again.
+//!
+//! A loaded value may end up at any key: through RENAME or COPY, or because a script reads it and
+//! writes it elsewhere. So after the unit's first wait, every value that it enlarges counts as loaded.
 
 use std::sync::Arc;
 
+use ringfort_commands::table::Command;
 use ringfort_core::account::Reservation;
 use ringfort_server::tasks::next_iteration;
 use ringfort_store::Fingerprint;
@@ -69,7 +73,63 @@ async fn demote_loaded<N: Node>(unit: &Unit<N>, shared: &Arc<SharedTier>) {
     }
 }
 
+/// A key of a write, and the size of its value before that.
+pub(crate) struct SizeBefore {
+    key: Fingerprint,
+    bytes: usize,
+}
+
 impl<N: Node> Worker<N> {
+    /// Does [`Worker::attempt_in_memory`] in a unit that has waited for a value.
+    #[cold]
+    pub(super) fn attempt_noting_growth(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        reports: Option<&mut Reports>,
+    ) -> Attempted {
+        let sizes = self.sizes_before(&admitted.command);
+        let attempted = self.attempt_in_memory(admitted, out, reports);
+        self.note_growth(&sizes);
+        attempted
+    }
+
+    /// Measures the locked keys of `command` for [`Worker::note_growth`], if it is a write and its
+    /// unit has waited for a value.
+    pub(crate) fn sizes_before(&self, command: &Command) -> Vec<SizeBefore> {
+        let keyspace = self.keyspace();
+        if keyspace.loaded_keys.is_none() || !command.spec.may_write() {
+            return Vec::new();
+        }
+        let keys = command.keys().map(|name| keyspace.hasher.key(name).fingerprint());
+        keys.map(|key| SizeBefore { key, bytes: self.movable_bytes_named(key) }).collect()
+    }
+
+    /// Updates the unit's list of keys after a write.
+    pub(crate) fn note_growth(&mut self, sizes: &[SizeBefore]) {
+        for before in sizes {
+            let bytes = self.movable_bytes_named(before.key);
+            let Some(list) = &mut self.keyspace_mut().loaded_keys else { return };
+            if bytes == 0 {
+                list.remove(before.key);
+            } else {
+                list.push(before.key, bytes.saturating_sub(before.bytes));
+            }
+        }
+    }
+
+    /// Returns the bytes that [`Worker::demote_named`] would free.
+    fn movable_bytes_named(&self, key: Fingerprint) -> usize {
+        let sizes = self.settings().tier.value_sizes.clone();
+        let mut bytes = 0;
+        for database in self.keyspace().databases.iter() {
+            if let Some(entry) = database.find_by_fingerprint(key) {
+                bytes += database.movable_bytes(entry, &sizes).unwrap_or(0);
+            }
+        }
+        bytes
+    }
+
     /// Runs as part of a unit, with access to all its keys. The first call starts its list of them.
     fn demote_some_loaded(&mut self, shared: &Arc<SharedTier>) -> Next {
         let maxmemory = self.settings().maxmemory;

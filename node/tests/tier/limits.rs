@@ -199,6 +199,30 @@ fn a_script_may_change_more_values_than_fit_in_memory() {
     }
 }
 
+/// Regression: the bound also covers the values that a unit makes from cold ones, under other names.
+#[test]
+fn a_script_may_derive_more_values_than_fit_in_memory() {
+    for steps in [
+        "redis.call('SETRANGE', old, 0, 'x') redis.call('RENAME', old, new)",
+        "redis.call('SETRANGE', old, 0, 'x') redis.call('COPY', old, new) redis.call('DEL', old)",
+        "redis.call('SET', new, 'x' .. redis.call('GETDEL', old):sub(2))",
+    ] {
+        let script = format!(
+            "for number = 0, ARGV[1] - 1 do
+                local old, new = 'key:' .. number, 'new:' .. number
+                {steps}
+            end
+            return 1"
+        );
+        for workers in [1, 4] {
+            check_change_of_all_values(workers, "new:", |client, keys| {
+                let reply = client.call(&["EVAL", &script, "0", &keys.to_string()]);
+                assert_eq!(reply, Reply::Integer(1), "{steps}");
+            });
+        }
+    }
+}
+
 /// Regression: the large reads of transactions take turns, so their memory does not add up.
 #[test]
 fn transactions_take_turns_to_read_their_values() {
