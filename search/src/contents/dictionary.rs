@@ -157,8 +157,7 @@ impl Dictionary {
                 continue;
             }
             let text = if start.is_whole() { start.text() } else { &self.term(number).text };
-            budget.spend(1, pattern.cost_ns(text))?;
-            if pattern.matches(text) {
+            if pattern.matches_within(text, budget)? {
                 found.push(number);
             }
         }
@@ -194,8 +193,7 @@ impl Dictionary {
                 Verdict::Mismatch => {}
                 Verdict::Unknown => {
                     let text = &self.term(number).text;
-                    budget.spend(1, pattern.cost_ns(text))?;
-                    if pattern.matches(text) {
+                    if pattern.matches_within(text, budget)? {
                         found.push(number);
                     }
                 }

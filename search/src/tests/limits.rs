@@ -1,9 +1,12 @@
 //! Requests that would take too much time or memory.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use ringfort_commands::testing::words;
 use ringfort_resp::error::ErrorKind;
 
 use super::{Fixture, unlimited};
+use crate::budget::{Budget, TIMED_OUT};
 use crate::index::CatchUp;
 use crate::indexes::{Blueprint, Indexes};
 
@@ -127,4 +130,26 @@ fn valkeys_text_options_apply_or_fail_the_query() {
         "FT.SEARCH i run NOCONTENT => -ERR PUNCTUATION is not supported. To search for words
          FT.SEARCH i @g:{x} NOCONTENT => 1 long",
     );
+}
+
+/// Regression: the timeout must also end the comparison with a single long tag.
+#[test]
+fn a_query_times_out_within_a_long_tag() {
+    /// Advances by a millisecond at each reading.
+    fn clock_us() -> u64 {
+        static NOW_US: AtomicU64 = AtomicU64::new(0);
+        NOW_US.fetch_add(1000, Ordering::Relaxed)
+    }
+    let mut fixture = Fixture::new("SCHEMA g TAG");
+    fixture.write(&["HSET", "a", "g", &format!("{}b", "x".repeat(100_000))]);
+    let long = "x".repeat(5000);
+    for pattern in [format!("w'*{long}a'"), format!("*{long}a*")] {
+        let line = format!("FT.SEARCH i \"@g:{{{pattern}}}\" NOCONTENT DIALECT 2");
+        let mut budget = Budget::new(clock_us).with_timeout(100);
+        assert_eq!(fixture.try_run(&words(&line), &mut budget).unwrap_err(), TIMED_OUT);
+    }
+    for pattern in ["w'*xxxxxxxxxxxxxxxxxxxx?b'".to_owned(), format!("*{long}b*")] {
+        let line = format!("FT.SEARCH i \"@g:{{{pattern}}}\" NOCONTENT DIALECT 2");
+        assert_eq!(fixture.run(&line), "1 a");
+    }
 }

@@ -1,6 +1,15 @@
 //! The patterns that select words or tags from an index.
 
+use ringfort_resp::error::Error;
 use ringfort_resp::text::glob::{self, Case};
+
+use crate::budget::Budget;
+
+/// A comparison with a higher estimate checks the query's limits as it proceeds.
+const UNCHECKED_NS_MAX: usize = 1_000_000;
+
+/// The bytes that `memcmp` compares in a nanosecond.
+const COMPARED_PER_NS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Pattern {
@@ -47,12 +56,48 @@ impl Pattern {
 
     /// Estimates the time of [`Pattern::matches`].
     #[inline]
-    pub fn cost_ns(&self, term: &[u8]) -> usize {
+    fn cost_ns(&self, term: &[u8]) -> usize {
         const CALL_NS: usize = 15;
         match self {
-            Pattern::Exact(_) | Pattern::Prefix(_) | Pattern::Suffix(_) => CALL_NS,
-            Pattern::Infix(text) => CALL_NS + term.len() * text.len().div_ceil(16),
+            Pattern::Exact(_) | Pattern::Prefix(_) | Pattern::Suffix(_) => {
+                CALL_NS + self.text().len().min(term.len()) / COMPARED_PER_NS
+            }
+            Pattern::Infix(text) => CALL_NS + term.len() * text.len().div_ceil(COMPARED_PER_NS),
             _ => CALL_NS + self.text().len() + term.len() * self.text().len().min(term.len() + 16),
+        }
+    }
+
+    /// Like [`Pattern::matches`], but charges `budget`. A tag can be so long that one comparison
+    /// outlasts the query's timeout.
+    #[inline]
+    pub fn matches_within(&self, term: &[u8], budget: &mut Budget) -> Result<bool, Error> {
+        let cost_ns = self.cost_ns(term);
+        budget.spend(1, cost_ns)?;
+        if cost_ns <= UNCHECKED_NS_MAX {
+            return Ok(self.matches(term));
+        }
+        self.matches_in_steps(term, budget)
+    }
+
+    #[cold]
+    fn matches_in_steps(&self, term: &[u8], budget: &mut Budget) -> Result<bool, Error> {
+        match self {
+            Pattern::Infix(text) if !text.is_empty() => {
+                for part in term.windows(text.len()) {
+                    if part[0] == text[0] {
+                        budget.spend(1, text.len().div_ceil(COMPARED_PER_NS))?;
+                        if part == text {
+                            return Ok(true);
+                        }
+                    }
+                }
+                Ok(false)
+            }
+            Pattern::Wildcard(text) => {
+                glob::try_matches(text, term, Case::Sensitive, || budget.spend(text.len(), 1))
+            }
+            // The others take one pass over the pattern, or compare only short words.
+            _ => Ok(self.matches(term)),
         }
     }
 

@@ -4,6 +4,8 @@
 //! outside a class. `\` escapes the next byte. Edge cases (an unclosed class, a reversed range, an
 //! empty text) match a running Redis 7. Matching takes at most pattern length × text length steps.
 
+use std::convert::Infallible;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
     Sensitive,
@@ -14,10 +16,23 @@ pub enum Case {
 /// Whether the glob `pattern` matches all of `text`. As in Redis, only the empty pattern matches an
 /// empty text.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
+    let Ok(is_match) = try_matches(pattern, text, case, || Ok::<(), Infallible>(()));
+    is_match
+}
+
+/// Like [`matches()`], but ends at an error of `before_retry`. That is called before each further
+/// pass over the pattern.
+#[inline]
+pub fn try_matches<E>(
+    pattern: &[u8],
+    text: &[u8],
+    case: Case,
+    mut before_retry: impl FnMut() -> Result<(), E>,
+) -> Result<bool, E> {
     if text.is_empty() {
         // As in Redis, even `*` does not match an empty text. Callers that need it to must check
         // first.
-        return pattern.is_empty();
+        return Ok(pattern.is_empty());
     }
     // Most patterns start with literal bytes, and most texts already differ there.
     let mut at = 0;
@@ -26,7 +41,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
         && !is_special(literal)
     {
         if literal != byte {
-            return false;
+            return Ok(false);
         }
         at += 1;
     }
@@ -36,20 +51,21 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let mut retry: Option<(usize, usize)> = None;
     loop {
         if read == text.len() {
-            return pattern[at..].iter().all(|&byte| byte == b'*');
+            return Ok(pattern[at..].iter().all(|&byte| byte == b'*'));
         }
         if pattern.get(at) == Some(&b'*') {
             while pattern.get(at) == Some(&b'*') {
                 at += 1;
             }
             if at == pattern.len() {
-                return true;
+                return Ok(true);
             }
             retry = Some((at, read));
         } else if let Some(next) = element(pattern, at, text[read], case) {
             at = next;
             read += 1;
         } else if let Some((rest, tried)) = retry {
+            before_retry()?;
             at = rest;
             read = tried + 1;
             if case == Case::Sensitive && !is_special(pattern[at]) {
@@ -57,7 +73,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
             }
             retry = Some((rest, read));
         } else {
-            return false;
+            return Ok(false);
         }
     }
 }
