@@ -4,7 +4,7 @@ use ringfort_commands::cost;
 use ringfort_commands::handlers::context::{Cx, Wait};
 use ringfort_commands::job::Job;
 use ringfort_commands::omission;
-use ringfort_commands::table::Command;
+use ringfort_commands::table::{Command, Flags};
 use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
@@ -128,7 +128,7 @@ impl<N: Node> Worker<N> {
         out: &mut Vec<u8>,
         mut reports: Option<&mut Reports>,
     ) -> Attempted {
-        let only_reads = !admitted.command.spec.may_write();
+        let only_reads = !admitted.command.spec.flags.contains(Flags::WRITE);
         let attempt = |worker: &mut Self| worker.attempt(admitted, out, reports.as_deref_mut());
         match self.sparing_expired(only_reads, attempt) {
             Attempted::Blocked(wait) => {

@@ -3,6 +3,7 @@
 //! A suspended script that cannot restart may still read any key that was alive when it began, while
 //! other clients already see that key as expired. Their reads must then hide the key without deleting
 //! it. Their writes still delete it, because replicas would otherwise apply them to its old value.
+//! PFCOUNT counts as a read: while it hides keys, it neither stores its estimate nor is propagated.
 
 use ringfort_net::clock::wall_clock_us;
 use ringfort_resp::Reply;

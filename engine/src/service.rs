@@ -2,7 +2,7 @@
 
 use std::io;
 
-use ringfort_commands::table::{Command, Handler, SessionCommand, Spec};
+use ringfort_commands::table::{Command, Flags, Handler, SessionCommand, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::tracking::Tracking;
 use ringfort_resp::Batch;
@@ -75,7 +75,8 @@ impl<N: Node> Service for Worker<N> {
         prepared: &Prepared,
     ) -> Flow {
         let spec = command.spec;
-        let only_reads = matches!(spec.handler, Handler::Keys(_)) && !spec.may_write();
+        let only_reads =
+            matches!(spec.handler, Handler::Keys(_)) && !spec.flags.contains(Flags::WRITE);
         self.sparing_expired(only_reads, |worker| {
             worker.run_or_wait(index, connection, command, prepared)
         })

@@ -199,6 +199,8 @@ fn reads_leave_expired_keys_to_a_script_that_cannot_restart() {
         assert!(client.run("GET lease").is_nothing());
         assert!(exec(&mut client, &["GET lease"]).members()[0].is_nothing());
         assert!(client.call(&["EVAL", "return redis.call('GET', 'lease')", "0"]).is_nothing());
+        assert_eq!(client.run("PFCOUNT lease"), Reply::Integer(0));
+        assert_eq!(exec(&mut client, &["PFCOUNT lease"]).members()[0], Reply::Integer(0));
         assert_eq!(client.run("SUNIONSTORE copy source"), Reply::Integer(0));
 
         config_set(&node, "maxmemory-policy", "volatile-lfu");
