@@ -89,6 +89,26 @@ fn the_time_command_does_not_advance_in_a_transaction_or_script() {
     }
 }
 
+/// Regression: as in Redis, a TTL counts from the time that TIME returns, however late that is called.
+#[test]
+fn the_time_command_agrees_with_ttls_in_a_transaction_or_script() {
+    let set = format!("SET key v PX {TTL_MS}");
+    let script = format!(
+        "redis.call('SORT', 'list', 'LIMIT', 0, 1) redis.call('SET', 'key', 'v', 'PX', {TTL_MS})
+        return redis.call('TIME')"
+    );
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let mut client = with_long_list(&node);
+        let time = client.call(&["EVAL", &script, "0"]);
+        assert_eq!(client.run("PEXPIRETIME key").integer() - milliseconds(&time), TTL_MS);
+
+        let replies = pipeline(&mut client, &["MULTI", SLOW, &set, "TIME", "EXEC"]);
+        let time = &replies[4].members()[2];
+        assert_eq!(client.run("PEXPIRETIME key").integer() - milliseconds(time), TTL_MS);
+    }
+}
+
 #[test]
 fn a_script_that_waits_for_the_time_command_to_advance_ends() {
     const SCRIPT: &str = "local first, calls = redis.call('TIME')[2], 1
