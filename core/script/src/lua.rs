@@ -34,6 +34,9 @@ pub enum Library {
     Os,
 }
 
+/// Pseudo-index of the Lua registry, a table that scripts cannot access.
+pub const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
+
 /// Result count that makes a call return all its results (`LUA_MULTRET`).
 pub const ALL: c_int = ffi::LUA_MULTRET;
 
