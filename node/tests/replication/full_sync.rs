@@ -215,7 +215,8 @@ fn full_sync_that_creates_a_watched_key_aborts_the_transaction() {
 fn serving_another_history_during_a_full_sync_is_logged() {
     for (serves_stale, warns) in [("yes", true), ("no", false)] {
         let primary = Server::Ours(2).node();
-        let start = Server::Ours(2).start().option("--repl-diskless-load", "swapdb");
+        // The sync sees other workers' keys only after their next periodic count.
+        let start = Server::Ours(1).start().option("--repl-diskless-load", "swapdb");
         let mut replica = start.option("--replica-serve-stale-data", serves_stale).node();
         replica.connect().run("SET old data");
         follow(&replica, &primary);
