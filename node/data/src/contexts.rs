@@ -23,6 +23,7 @@ use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::{Batch, Value};
 use ringfort_search::indexes::{Blueprint, Indexes};
+use ringfort_server::command_stats::CommandStats;
 use ringfort_server::facts::{self, Fact, Version};
 use ringfort_server::holds;
 use ringfort_server::outgoing::{self, OutgoingError};
@@ -169,6 +170,10 @@ impl ringfort_persistence::Host<DataNode> for Worker {
 
     fn note_latency(&mut self, event: &'static str, us: u64) {
         self.server_mut().note_latency(event, us);
+    }
+
+    fn command_counters(&self) -> &CommandStats {
+        self.server().command_stats()
     }
 
     fn reset_statistics(&mut self) {

@@ -44,6 +44,7 @@ use ringfort_engine::scripts::Functions;
 use ringfort_net::files::FileExecutor;
 use ringfort_replication::append_only::writer::SyncPolicy;
 use ringfort_search::indexes::{Blueprint, Indexes};
+use ringfort_server::command_stats::CommandStats;
 use ringfort_server::facts::Fact;
 use ringfort_server::holds::Cause;
 use ringfort_server::{Handle, WarningLimiter, lock};
@@ -92,6 +93,9 @@ pub trait Host<N>: Sized {
 
     /// Reports to the latency monitor that `event` took `us` microseconds.
     fn note_latency(&mut self, event: &'static str, us: u64);
+
+    /// Returns this worker's command counters, which also count the commands of a replayed AOF.
+    fn command_counters(&self) -> &CommandStats;
 
     /// Resets this worker's statistics, so that they do not count the commands of a replayed AOF.
     fn reset_statistics(&mut self);

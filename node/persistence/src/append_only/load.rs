@@ -78,7 +78,7 @@ pub async fn begin<C: Context>(
 async fn warn_of_json_writes<C: Context>(cx: &Handle<C>) {
     let has_written_json = |cx: &mut C| {
         let mut totals = CommandTotals::default();
-        totals.add_commands(cx.server().command_stats());
+        totals.add_commands(cx.command_counters());
         totals.commands().any(|(spec, counter)| counter.calls > 0 && spec.name.starts_with("json."))
     };
     if on_all_workers(cx, has_written_json).await.contains(&true) {
