@@ -13,7 +13,7 @@ use ringfort_server::{Client, Connection, Unblock, lock};
 
 use crate::ack::{replicas_at, replicas_synced_at, request_acks};
 use crate::failover::is_failing_over;
-use crate::role::{Follow, follow_locked};
+use crate::role::{Follow, follow_locked, retry_if_stuck};
 use crate::{Context, NextAck, next_ack};
 
 /// Runs REPLICAOF, FAILOVER, WAIT, WAITAOF or ROLE, and returns the encoded reply. Panics if
@@ -68,6 +68,9 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
     // Repeating the command on a replica that has given up makes it retry.
     if shared.history.restrictions.shows_replica() && is_same && link.refused.is_none() {
+        if retry_if_stuck(&client.worker).await {
+            return Ok(client.reply(|reply| reply.ok()));
+        }
         ringfort_server::notice!(
             "Ignoring REPLICAOF, because this node already follows that primary"
         );

@@ -255,6 +255,14 @@ pub(super) async fn follow_locked<C: Context>(
     on_worker(cx, 0, start).await;
 }
 
+/// Starts a full sync if this replica cannot get past a command. Returns whether that is the case.
+pub(super) async fn retry_if_stuck<C: Context>(cx: &Handle<C>) -> bool {
+    let retry = |cx: &mut C| {
+        update_follower(cx, |follower, now_ms| follower.handle_repeated_request(now_ms))
+    };
+    on_worker(cx, 0, retry).await
+}
+
 /// Makes this primary a replica without a link.
 pub(super) async fn demote(cx: &Handle<impl Context>) {
     begin_demotion(cx).await;

@@ -245,13 +245,28 @@ impl Follower {
     }
 
     /// Handles a [fault](Follower::handle_fault) in the stream, which a full sync would bypass.
-    pub fn handle_failed_command(&mut self, now_ms: u64) {
-        self.forced_resync.handle_failed_command(now_ms);
+    pub fn handle_failed_command(&mut self) {
+        self.forced_resync.handle_failed_command();
+    }
+
+    /// Handles a REPLICAOF that names the current primary. If a command has failed, the operator
+    /// may have removed the cause, so a full sync follows without a pause. Returns whether it does.
+    pub fn handle_repeated_request(&mut self, now_ms: u64) -> bool {
+        // A tool that keeps repeating REPLICAOF must not disturb a sync.
+        if !self.is_following || !self.forced_resync.is_stuck() || self.sync.is_some() {
+            return false;
+        }
+        self.forced_resync.want_now(now_ms);
+        self.pause_ms = PAUSE_MS_MIN;
+        if matches!(self.stage, Stage::Pausing { .. }) {
+            self.begin_attempt();
+        }
+        true
     }
 
     /// Handles a [fault](Follower::handle_fault) after which only a full sync can follow. Applied
     /// commands do not reset this pause, or a repeated write would keep the primary taking
-    /// snapshots. It stays shorter than a forced_resync's, because the replica serves no reads
+    /// snapshots. It stays shorter than a forced resync's, because the replica serves no reads
     /// meanwhile.
     pub fn handle_partial_write(&mut self, now_ms: u64) {
         let is_recent = |last: &PartialWrite| now_ms < last.at_ms + PARTIAL_WRITE_MEMORY_MS;
@@ -322,6 +337,9 @@ impl Follower {
             self.abort_sync("the link to the primary was not restored within repl-timeout");
         }
         if self.next_timeout_ms().is_some_and(|until_ms| until_ms <= now_ms) {
+            if self.sync.is_none() {
+                self.forced_resync.tick(now_ms);
+            }
             self.begin_attempt();
         }
     }
@@ -347,8 +365,13 @@ impl Follower {
         if retry == Retry::AtOnce || !self.is_following {
             return self.begin_attempt();
         }
+        let mut until_ms = now_ms + self.pause_ms;
+        // The pause between links must not add to the one between forced resyncs.
+        if let Some(due_at_ms) = self.forced_resync.due_at_ms() {
+            until_ms = until_ms.min(due_at_ms.max(now_ms + PAUSE_MS_MIN));
+        }
         let resync_at_ms = self.partial_write.map_or(0, |last| last.at_ms + last.pause_ms);
-        self.stage = Stage::Pausing { until_ms: resync_at_ms.max(now_ms + self.pause_ms) };
+        self.stage = Stage::Pausing { until_ms: resync_at_ms.max(until_ms) };
         if retry == Retry::AfterFault {
             self.pause_ms = (2 * self.pause_ms).min(PAUSE_MS_MAX);
         }
@@ -413,7 +436,7 @@ impl Follower {
     pub fn handle_sync_failed(&mut self, reason: &str, refused: Option<Replid>, now_ms: u64) {
         // After a forced resync, the stream may still continue from this node's offset.
         self.report.refused = if self.forced_resync.is_syncing() { None } else { refused };
-        self.forced_resync.handle_sync_ended(refused.is_some(), now_ms);
+        self.forced_resync.handle_sync_ended(false, now_ms);
         self.discard_sync(reason);
         self.handle_fault(reason, now_ms);
     }
@@ -422,7 +445,7 @@ impl Follower {
     /// meanwhile could not be applied.
     pub fn handle_sync_installed(&mut self, fault: Option<&str>, now_ms: u64) {
         self.sync = None;
-        self.forced_resync.handle_sync_ended(false, now_ms);
+        self.forced_resync.handle_sync_ended(true, now_ms);
         if let Some(reason) = fault {
             return self.handle_fault(reason, now_ms);
         }

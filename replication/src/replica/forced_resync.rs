@@ -3,7 +3,8 @@
 //! Such a command stays in a quiet primary's backlog for days, and fails on every partial resync. A
 //! snapshot has its result. But a snapshot is costly, and the application may repeat the command,
 //! so the pause between two such **forced resyncs** doubles. The replica keeps its replication ID
-//! meanwhile: if the snapshot is refused, it can still continue from its offset.
+//! meanwhile: if the snapshot is refused, it can still continue from its offset. A later snapshot
+//! may lack the key that was refused, so it is requested after the same pause.
 
 /// How many links in a row must fail, without applying anything, before a resync is forced.
 const FAILURES_MIN: u32 = 2;
@@ -19,13 +20,12 @@ enum Stage {
     Wanted,
     /// The last full sync that began is a forced resync.
     Syncing,
-    /// The snapshot cannot be loaded, so another one would not help either.
-    Refused,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ForcedResync {
     stage: Stage,
+    /// How many links have failed at a command since the data last advanced.
     failures: u32,
     pause_ms: u64,
     allowed_at_ms: u64,
@@ -40,10 +40,31 @@ impl ForcedResync {
         self.stage == Stage::Syncing
     }
 
-    pub fn handle_failed_command(&mut self, now_ms: u64) {
+    /// Returns whether a command has failed, and the replica has not got past it yet.
+    pub fn is_stuck(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// Returns when [`ForcedResync::tick`] makes a resync wanted, if one is needed.
+    pub fn due_at_ms(&self) -> Option<u64> {
+        let is_needed = self.failures >= FAILURES_MIN && !self.is_wanted();
+        is_needed.then_some(self.allowed_at_ms)
+    }
+
+    pub fn handle_failed_command(&mut self) {
         self.failures = self.failures.saturating_add(1);
-        let is_due = self.failures >= FAILURES_MIN && now_ms >= self.allowed_at_ms;
-        if !is_due || self.stage == Stage::Refused {
+    }
+
+    /// Skips the pause, and starts the next one at its minimum.
+    pub fn want_now(&mut self, now_ms: u64) {
+        self.pause_ms = PAUSE_MS_MIN;
+        self.allowed_at_ms = now_ms + self.pause_ms;
+        self.stage = Stage::Wanted;
+    }
+
+    /// Makes a resync wanted if it is due. No sync may be under way.
+    pub fn tick(&mut self, now_ms: u64) {
+        if self.due_at_ms().is_none_or(|due_at_ms| now_ms < due_at_ms) {
             return;
         }
         let is_recent = now_ms - self.allowed_at_ms < PAUSE_MS_MAX;
@@ -60,16 +81,23 @@ impl ForcedResync {
 
     /// Handles the start of any full sync.
     pub fn handle_sync_began(&mut self) {
-        self.failures = 0;
-        self.stage = if self.is_wanted() { Stage::Syncing } else { Stage::Unneeded };
+        if self.is_wanted() {
+            self.stage = Stage::Syncing;
+        } else {
+            // The primary cannot continue from this node's offset, so the command will not recur.
+            self.handle_applied();
+        }
     }
 
     /// Handles the end of any full sync. A long sync would use up the pause before the next forced
     /// resync, so the pause starts again here.
-    pub fn handle_sync_ended(&mut self, is_refused: bool, now_ms: u64) {
+    pub fn handle_sync_ended(&mut self, is_installed: bool, now_ms: u64) {
         if self.is_syncing() {
             self.allowed_at_ms = now_ms + self.pause_ms;
-            self.stage = if is_refused { Stage::Refused } else { Stage::Unneeded };
+            self.stage = Stage::Unneeded;
+        }
+        if is_installed {
+            self.handle_applied();
         }
     }
 }
@@ -82,7 +110,8 @@ mod tests {
     fn next_resync_ms(resync: &mut ForcedResync, mut now_ms: u64) -> u64 {
         while !resync.is_wanted() {
             now_ms += 1000;
-            resync.handle_failed_command(now_ms);
+            resync.handle_failed_command();
+            resync.tick(now_ms);
         }
         now_ms
     }
@@ -96,21 +125,10 @@ mod tests {
             assert_eq!(next_resync_ms(&mut resync, now_ms), now_ms + pause_s * 1000);
             now_ms += pause_s * 1000 + SYNC_MS;
             resync.handle_sync_began();
-            resync.handle_sync_ended(false, now_ms);
-            resync.handle_applied();
+            resync.handle_sync_ended(true, now_ms);
         }
         now_ms = next_resync_ms(&mut resync, now_ms + 2 * PAUSE_MS_MAX);
         resync.handle_applied();
         assert_eq!(next_resync_ms(&mut resync, now_ms), now_ms + PAUSE_MS_MIN);
-    }
-
-    #[test]
-    fn a_refused_snapshot_is_not_requested_again() {
-        let mut resync = ForcedResync::default();
-        next_resync_ms(&mut resync, 0);
-        resync.handle_sync_began();
-        resync.handle_sync_ended(true, 0);
-        (1..10).for_each(|hours| resync.handle_failed_command(hours * PAUSE_MS_MAX));
-        assert!(!resync.is_wanted());
     }
 }

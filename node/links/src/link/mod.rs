@@ -448,7 +448,7 @@ pub fn break_link<C: Context>(cx: &mut C, connection: &mut Connection<C>, reason
     update_follower(cx, |follower, now_ms| follower.handle_fault(reason, now_ms));
     if let Some(link) = connection.kind_mut().link_mut() {
         link.is_broken = true;
-        update_follower(cx, |follower, now_ms| follower.handle_failed_command(now_ms));
+        update_follower(cx, |follower, _| follower.handle_failed_command());
     }
     connection.close_after_reply();
     cx.server_mut().mark_dirty(connection.index(), connection);

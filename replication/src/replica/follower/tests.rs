@@ -51,6 +51,68 @@ fn faults_double_the_pause_until_a_command_is_applied() {
     }
 }
 
+/// Fails every link at a command until one asks for a snapshot, and returns when that is.
+fn fail_until_resync(follower: &mut Follower, mut now_ms: u64) -> u64 {
+    loop {
+        follower.handle_streaming();
+        follower.handle_fault("unknown command", now_ms);
+        follower.handle_failed_command();
+        follower.handle_link_closed(now_ms);
+        now_ms = follower.next_timeout_ms().unwrap();
+        follower.tick(TIMEOUT_MS, now_ms);
+        if connect(follower).wants_snapshot {
+            return now_ms;
+        }
+    }
+}
+
+/// Refuses the snapshot of a sync that has begun, and closes the link.
+fn refuse_snapshot(follower: &mut Follower, now_ms: u64) {
+    follower.handle_sync_failed("unknown type", Some(Replid::from_random([1; 20])), now_ms);
+    follower.handle_link_closed(now_ms);
+}
+
+/// Regression: the pause between links does not delay a forced resync.
+#[test]
+fn a_forced_resync_starts_when_its_pause_ends() {
+    let mut follower = linked();
+    let mut now_ms = 0;
+    for pause_ms in [2000, 60_000, 120_000] {
+        assert_eq!(fail_until_resync(&mut follower, now_ms), now_ms + pause_ms);
+        now_ms += pause_ms;
+        follower.handle_sync_began(false, false);
+        follower.handle_sync_installed(None, now_ms);
+    }
+}
+
+/// Regression: the key that made a forced resync fail may be gone by the next one.
+#[test]
+fn a_refused_forced_resync_is_repeated_with_backoff() {
+    let mut follower = linked();
+    let mut now_ms = fail_until_resync(&mut follower, 0);
+    for pause_ms in [60_000, 120_000, 240_000] {
+        follower.handle_sync_began(false, false);
+        refuse_snapshot(&mut follower, now_ms);
+        let linked_ms = follower.next_timeout_ms().unwrap();
+        follower.tick(TIMEOUT_MS, linked_ms);
+        assert!(!connect(&mut follower).wants_snapshot);
+        now_ms += pause_ms;
+        assert_eq!(fail_until_resync(&mut follower, linked_ms), now_ms);
+    }
+}
+
+#[test]
+fn a_repeated_request_affects_only_a_stuck_replica_without_a_sync() {
+    let mut follower = linked();
+    assert!(!follower.handle_repeated_request(0));
+    let now_ms = fail_until_resync(&mut follower, 0);
+    follower.handle_sync_began(false, false);
+    assert!(!follower.handle_repeated_request(now_ms));
+    refuse_snapshot(&mut follower, now_ms);
+    assert!(follower.handle_repeated_request(now_ms));
+    assert!(connect(&mut follower).wants_snapshot);
+}
+
 /// Regression: a transaction that keeps failing partway causes ever fewer full syncs.
 #[test]
 fn partial_writes_double_the_pause_despite_applied_commands() {
