@@ -246,8 +246,8 @@ pub struct Replication {
     primary: PrimaryFacts,
     /// The release that the last full sync's snapshot has named, and its primary's replication ID.
     snapshot_writer: Option<(Replid, RedisRelease)>,
-    /// A connection to the primary has ended at CONFIG GET since the link was last up.
-    skips_settings: bool,
+    /// How many connections to the primary have ended at CONFIG GET since the link was last up.
+    settings_failures: u32,
     /// The records of synchronous replication from commands that have been applied, but are not in
     /// the log yet.
     records: Vec<Record>,
@@ -272,9 +272,15 @@ impl Replication {
             incoming: None,
             primary: PrimaryFacts::default(),
             snapshot_writer: None,
-            skips_settings: false,
+            settings_failures: 0,
             records: Vec::new(),
         }
+    }
+
+    /// Returns whether handshakes leave out CONFIG GET. One lost connection may be an accident, and
+    /// the next link would then create filters with the wrong defaults for as long as it lasts.
+    fn skips_settings(&self) -> bool {
+        self.settings_failures > 1
     }
 
     /// Returns whether writes must [check the pressure](pressure::update).

@@ -68,6 +68,8 @@ pub enum MockSettings {
     Close,
     /// It lists these directives and values, and has RedisBloom 8.8.
     Report(&'static [&'static str]),
+    /// It closes one connection, and then is like [`MockSettings::Report`].
+    CloseOnce(&'static [&'static str]),
 }
 
 /// The arguments of PSYNC: replication ID and offset.
@@ -210,9 +212,13 @@ fn serve(
             "CONFIG" => match settings {
                 MockSettings::Refuse => stream.write_all(b"-NOPERM no\r\n")?,
                 MockSettings::Close => return Ok(()),
+                MockSettings::CloseOnce(directives) => {
+                    *info.settings.lock().unwrap() = MockSettings::Report(directives);
+                    return Ok(());
+                }
                 MockSettings::Report(directives) => stream.write_all(&frame(directives))?,
             },
-            "HELLO" if matches!(settings, MockSettings::Report(_)) => {
+            "HELLO" if matches!(settings, MockSettings::Report(_) | MockSettings::CloseOnce(_)) => {
                 let modules = "*1\r\n*4\r\n+name\r\n+bf\r\n+ver\r\n:80800\r\n";
                 let version = redis_version.unwrap_or_default();
                 write!(stream, "*4\r\n+version\r\n+{version}\r\n+modules\r\n{modules}")?;

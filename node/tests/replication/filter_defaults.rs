@@ -78,3 +78,15 @@ fn a_primarys_cuckoo_filter_may_have_more_tables() {
     let info = replica.connect().run("CF.INFO cuckoo");
     assert!(info.field("Number of filters").integer() > 32, "{info}");
 }
+
+/// Regression: one connection that is lost at CONFIG GET does not hide the primary's values.
+#[test]
+fn a_replica_asks_for_the_defaults_again_after_a_lost_connection() {
+    let primary = redis("8.8.0");
+    primary.answer_settings(MockSettings::CloseOnce(FIRST));
+    let replica = Server::Ours(1).node();
+    link(&replica, &primary);
+    send(&primary, &replica, &frames(&["BF.ADD bloom a"]));
+    assert_eq!(capacity(&replica, "bloom"), 400);
+    assert!(!replica.log().contains("CONFIG GET"));
+}

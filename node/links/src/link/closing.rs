@@ -53,8 +53,12 @@ pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     if matches!(&link.phase, LinkPhase::Handshake(pending) if pending.awaits_settings())
         && cx.replication().shared.follower().is_following()
     {
-        ringfort_server::warning!("The primary has not answered CONFIG GET. Retrying without it");
-        cx.replication_mut().skips_settings = true;
+        cx.replication_mut().settings_failures += 1;
+        if cx.replication().skips_settings() {
+            ringfort_server::warning!(
+                "The primary has not answered CONFIG GET. Retrying without it"
+            );
+        }
         update_follower(cx, |follower, _| follower.reconnect_at_once());
     }
     if cx.replication().link_index != Some(connection.index()) {
@@ -92,7 +96,7 @@ pub fn stop(cx: &mut impl Context) {
     // The primary would otherwise wait for this node to resume its sync.
     send_cancel(cx);
     update_follower(cx, |follower, _| follower.stop());
-    cx.replication_mut().skips_settings = false;
+    cx.replication_mut().settings_failures = 0;
     resume_link(cx);
     end_link(cx);
 }

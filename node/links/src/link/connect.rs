@@ -209,7 +209,7 @@ fn attach(
     session.caller.is_primary = true;
     let is_synchronous = config.ticket.is_some();
     let mut handshake = Handshake::new(config);
-    if cx.replication().skips_settings {
+    if cx.replication().skips_settings() {
         handshake.skip_settings();
     }
     let output = handshake.poll_send().unwrap_or_default();
@@ -327,9 +327,14 @@ fn note_primary(cx: &mut impl Context, primary: PrimaryFacts) {
     cx.replication_mut().primary = primary;
     set_primary_doubts(cx, primary.doubts);
     if primary.hides_filter_defaults {
+        let remedy = if cx.replication().skips_settings() {
+            "make the primary, or a proxy in front of it, answer instead of dropping the connection"
+        } else {
+            "grant the replica's user +config|get"
+        };
         ringfort_server::warning!(
             "The primary does not answer CONFIG GET. If it sets a bf- or cf- directive, new Bloom \
-             and cuckoo filters may differ on this replica: grant the replica's user +config|get"
+             and cuckoo filters may differ on this replica: {remedy}"
         );
     }
 }

@@ -253,7 +253,7 @@ fn become_streaming<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     link.timer.handle_input(now_ms);
     connection.parser_mut().restart();
     adopt_dialect(cx);
-    cx.replication_mut().skips_settings = false;
+    cx.replication_mut().settings_failures = 0;
     update_follower(cx, |follower, _| follower.handle_streaming());
     match stream_database(cx) {
         Ok(database) => connection.session_mut().database = database,
