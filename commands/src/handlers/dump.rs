@@ -8,7 +8,6 @@ use std::cell::Cell;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::maintenance::eviction;
-use ringfort_core::propagation::recreate;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
@@ -20,6 +19,7 @@ use ringfort_store::{Key, OwnedEntry};
 
 use crate::cost;
 use crate::handlers::context::Cx;
+use crate::handlers::hashes::restored::FieldTtls;
 
 /// The rough time to encode and compress one byte of a value, in nanoseconds.
 const NS_PER_BYTE: usize = 4;
@@ -119,11 +119,18 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
             OwnedEntry::collection(key.bytes, collection, expire_at, access)
         }
     };
-    // Re-encode a payload of a newer RDB version, because replicas may not understand it.
     let settings = &keys.keyspace.settings;
-    let rewritten = version > settings.dump_version && keys.keyspace.propagated.enabled;
-    let rewritten = rewritten.then(|| settings.dump(&entry.get()));
-    let without_ttls = payload_without_field_ttls(keys, &entry.get());
+    let is_propagated = keys.keyspace.propagated.enabled;
+    let field_ttls =
+        if is_propagated { FieldTtls::of(key.bytes, entry.get().value()) } else { None };
+    let rewritten = if field_ttls.is_some() {
+        Some(dump::dump_for(&entry.get(), settings.dump_format(), NewerVersions::empty()))
+    } else if is_propagated && version > settings.dump_version {
+        // Replicas may not understand a payload of a newer RDB version.
+        Some(settings.dump(&entry.get()))
+    } else {
+        None
+    };
     keys.put(&key, entry);
     keys.notify(&key, EventClasses::NEW, "new");
     keys.changed(&key, EventClasses::GENERIC, "restore");
@@ -131,26 +138,12 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     let ticket_words = if options.ticket.is_some() { 2 } else { 0 };
     let propagated_options = args.from(4 + ticket_words);
     let payload = rewritten.as_deref().unwrap_or(payload);
-    let common = without_ttls.as_deref().unwrap_or(payload);
-    propagate(keys, &key, expire_at, common, &propagated_options);
-    if without_ttls.is_some() {
-        let at = expire_at.unwrap_or(0).to_string();
-        let mut words = recreate::restore(key.bytes, at.as_bytes(), payload).to_vec();
-        words.extend(propagated_options.iter());
-        keys.keyspace.propagated.joined_optional(keys.database, &words);
+    propagate(keys, &key, expire_at, payload, &propagated_options);
+    if let Some(field_ttls) = field_ttls {
+        field_ttls.propagate(keys, &key);
     }
     cx.reply.ok();
     Ok(())
-}
-
-/// Returns a payload for a replica that would reject that of a hash with field TTLs, if there may
-/// be such a replica. The others then replace it with the whole payload.
-fn payload_without_field_ttls(keys: &Keys, entry: &EntryRef) -> Option<Vec<u8>> {
-    let settings = &keys.keyspace.settings;
-    let is_needed = settings.has_replica_without_field_ttls
-        && keys.keyspace.propagated.enabled
-        && recreate::has_field_times(&entry.value());
-    is_needed.then(|| dump::dump_for(entry, settings.dump_format(), NewerVersions::empty()))
 }
 
 /// Propagates a RESTORE of `payload` at `key` with the client's `options`. The TTL is

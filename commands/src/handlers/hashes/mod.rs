@@ -15,6 +15,7 @@ pub mod expiry;
 pub mod get_and_set;
 pub mod random;
 pub mod read;
+pub(super) mod restored;
 pub mod scan;
 pub mod write;
 
