@@ -10,6 +10,7 @@
 //! | `transfers`, `channels` | interleaved syncs, and syncs over two connections |
 //! | `buffer_limits` | bounds on what this node holds for its replicas |
 //! | `older_replicas` | whether writes need the forms that old servers accept |
+//! | `missed_ttls` | whether such a server would lose writes in a partial resync |
 //! | `progress` | INFO fields about full syncs |
 //! | `link` | this node as a replica |
 //! | `role` | REPLICAOF, promotion, and the resulting restrictions |
@@ -34,6 +35,7 @@ pub mod info;
 mod join;
 pub mod link;
 pub mod maintenance;
+mod missed_ttls;
 mod older_replicas;
 mod payload;
 mod peers;

@@ -3,12 +3,13 @@
 //! Such a replica discards a whole transaction that has one, and still acknowledges it. So the
 //! handlers propagate other forms, from which it loses only the TTL. Those are slower, so they are
 //! used only while such a replica is connected, also further down a chain, or could still continue
-//! from the backlog.
+//! from the backlog. They guard the TTLs with EVAL, so a fleet without that command cannot use them.
 //!
 //! Also warns of stream writes that a replica of another product cannot apply exactly.
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_commands::table::lookup;
 use ringfort_config::RdbCompat;
 use ringfort_replication::primary::readable_versions;
 
@@ -36,9 +37,27 @@ pub fn update(cx: &mut impl Context) {
     let is_connected = shared.replicas().iter().any(|replica| needs_older_forms(replica));
     let left_at = shared.older_replica_left_at.load(Relaxed);
     let may_return = log.is_active() && (log.first()..=log.written_end()).contains(&left_at);
-    let has_older_replica = is_connected || may_return;
-    shared.has_older_replica.store(has_older_replica, Relaxed);
+    let has_older_replica = (is_connected || may_return) && may_guard(cx);
+    let had_older_replica = shared.has_older_replica.swap(has_older_replica, Relaxed);
+    if has_older_replica && !had_older_replica {
+        ringfort_server::warning!(
+            "A replica may lack hash field TTLs, so they are replicated inside EVAL. Every replica \
+             needs that command. If one has renamed or disabled it, set repl-guard-field-ttls to \
+             no on the primary"
+        );
+    }
     cx.keyspace_mut().settings.has_replica_without_field_ttls = has_older_replica;
+}
+
+/// Returns whether the forms for older replicas are allowed.
+pub fn may_guard(cx: &impl Context) -> bool {
+    cx.config().replication.repl_guard_field_ttls && !is_eval_renamed(cx)
+}
+
+/// Nodes usually share their `rename-command` directives, so the replicas then lack EVAL too.
+fn is_eval_renamed(cx: &impl Context) -> bool {
+    let Some(renames) = &cx.config().renames else { return false };
+    lookup(b"eval").is_some_and(|eval| renames.hides(eval))
 }
 
 fn needs_older_forms(replica: &Replica) -> bool {
@@ -47,6 +66,12 @@ fn needs_older_forms(replica: &Replica) -> bool {
 
 /// Tells all workers, and this node's own primary, of a replica that may lack field TTLs.
 pub fn note_arrived<C: Context>(cx: &mut C) {
+    if cx.config().replication.repl_guard_field_ttls && is_eval_renamed(cx) {
+        ringfort_server::warning!(
+            "A replica may lack hash field TTLs, and EVAL is renamed or disabled, so that replica \
+             may lose the writes and transactions that set such TTLs. Upgrade it, or allow EVAL"
+        );
+    }
     // This worker may run a command before it gets the message below, so it is updated at once.
     update(cx);
     cx.post_all(|cx: &mut C| {

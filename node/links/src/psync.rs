@@ -31,7 +31,7 @@ use crate::serve::{add_reader, address_of};
 use crate::session::ReplicaSession;
 use crate::synchronous::gate;
 use crate::transfers::{self, Transfer};
-use crate::{Context, Replica, ReplicaStage, older_replicas};
+use crate::{Context, Replica, ReplicaStage, missed_ttls, older_replicas};
 
 /// Replicas that announce at least this version accept CLUSTER SETSLOT in the stream.
 const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
@@ -129,7 +129,7 @@ fn synchronize<C: Context>(
             Some(channels::join(cx, address_of(cx, index), snapshot_id, asked)?)
         }
         (Some(asked), Channel::Only) if !session.rdb_only => {
-            find_in_backlog(cx, asked, &name, session.dialect)
+            find_in_backlog(cx, asked, &replica, session.dialect)
         }
         _ => None,
     };
@@ -257,9 +257,10 @@ fn attach<C: Context>(
 fn find_in_backlog(
     cx: &impl Context,
     asked: &PsyncRequest,
-    name: &str,
+    replica: &Replica,
     dialect: Option<Dialect>,
 ) -> Option<(Reader, Replid)> {
+    let name = replica.name();
     // Trim first, so that the decision does not depend on when the backlog was last trimmed.
     trim_backlog(cx);
     let shared = &cx.replication().shared;
@@ -278,15 +279,29 @@ fn find_in_backlog(
         Some(_) => return None,
     };
     match identity.decide(asked, log.is_active().then(|| first..=log.end())) {
-        PsyncDecision::Continue { from } => Some((log.reader_at(from)?, identity.replid())),
-        PsyncDecision::Full(reason) => {
-            ringfort_server::notice!("{}", reason.in_words(name));
-            if !asked.is_fresh() {
-                shared.counters.sync_partial_err.fetch_add(1, Relaxed);
+        PsyncDecision::Continue { from } => {
+            let accepted = (log.reader_at(from)?, identity.replid());
+            // Without the guard, the replica would lose the next such write anyway.
+            if !replica.may_lack_field_ttls || !older_replicas::may_guard(cx) {
+                return Some(accepted);
             }
-            None
+            let missed = log.reader_at(from)?;
+            // Other workers must not wait for the search.
+            drop(identity);
+            if !missed_ttls::has_unguarded_write(missed) {
+                return Some(accepted);
+            }
+            ringfort_server::notice!(
+                "Replica {name} needs a full sync: it may lack hash field TTLs, and has missed a \
+                 write that it would then lose"
+            );
         }
+        PsyncDecision::Full(reason) => ringfort_server::notice!("{}", reason.in_words(&name)),
     }
+    if !asked.is_fresh() {
+        shared.counters.sync_partial_err.fetch_add(1, Relaxed);
+    }
+    None
 }
 
 /// Accepts a partial resynchronization of the history `replid` from the position of `reader`.

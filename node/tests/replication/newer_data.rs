@@ -246,6 +246,79 @@ fn redis_7_behind_a_replica_applies_the_writes_around_field_ttls() {
     assert_field_ttl(&middle, "h");
 }
 
+/// Regression: a server without field TTLs does not resume across a transaction that its new primary
+/// logged before it knew of that server. It still resumes across a guarded one.
+#[test]
+fn redis_7_does_not_resume_across_unguarded_field_ttls() {
+    let primary = Server::Ours(1).node();
+    let [sibling, redis] = [Server::Ours(1), Server::Redis].map(|kind| replica_of(&primary, kind));
+    config_set(&primary, "repl-ping-replica-period", "3600");
+    run_all(&primary, &["SET n 0"]);
+    wait_until_caught_up(&primary, &sibling);
+    wait_until_caught_up(&primary, &redis);
+    let expire = format!("HPEXPIREAT h {FAR} FIELDS 1 f");
+    let transaction = ["MULTI", "HSET h f v", &expire, "INCR n", "EXEC"];
+    run_all(&sibling, &["REPLICAOF NO ONE"]);
+    run_all(&sibling, &transaction);
+    follow(&redis, &sibling);
+    wait_until_caught_up(&sibling, &redis);
+    assert_eq!(redis.connect().run("GET n"), Reply::bulk("1"));
+
+    redis.signal(libc::SIGSTOP);
+    run_all(&sibling, &["CLIENT KILL TYPE replica"]);
+    run_all(&sibling, &transaction);
+    redis.signal(libc::SIGCONT);
+    wait_until_caught_up(&sibling, &redis);
+    assert_eq!(redis.connect().run("GET n"), Reply::bulk("2"));
+    assert_eq!(number(&sibling, "sync_full"), 1);
+}
+
+/// Regression: beside an older replica, one without EVAL keeps its writes if the primary has renamed
+/// EVAL too, or has the guard turned off.
+#[test]
+fn a_replica_without_eval_gets_unguarded_field_ttls() {
+    const RENAME: &[&str] = &["--rename-command", "EVAL", "hidden"];
+    for options in [RENAME, &["--repl-guard-field-ttls", "no"]] {
+        let mut primary = Server::Ours(2).start().words(options).node();
+        let _redis = replica_of(&primary, Server::Redis);
+        let hardened = Server::Ours(1).start().words(RENAME).node();
+        follow(&hardened, &primary);
+        wait_until_caught_up(&primary, &hardened);
+        run_all(&primary, &[&format!("HSETEX h PXAT {FAR} FIELDS 1 f v")]);
+        wait_until_caught_up(&primary, &hardened);
+        assert_field_ttl(&hardened, "h");
+        assert_eq!(number(&hardened, "unexpected_error_replies"), 0);
+        if options == RENAME {
+            assert!(primary.wait_for_log("EVAL is renamed or disabled"));
+        }
+    }
+}
+
+#[test]
+fn the_guard_of_field_ttls_is_logged_with_its_directive() {
+    let mut primary = Server::Ours(2).node();
+    let _redis = replica_of(&primary, Server::Redis);
+    assert!(primary.wait_for_log("set repl-guard-field-ttls to no"));
+}
+
+/// Regression: Redis and Valkey both get a restored hash with its field TTLs, although each rejects
+/// the other's payload.
+#[test]
+fn newer_peers_apply_a_restored_hash_with_field_ttls() {
+    for (peer, compat) in [(NewerPeer::Redis, "auto"), (NewerPeer::Valkey, "12")] {
+        let Some(peer) = peer.start() else { continue };
+        let primary = Server::Ours(2).start().option("--rdb-compat", compat).node();
+        let replica = peer.node();
+        follow(&replica, &primary);
+        wait_until_caught_up(&primary, &replica);
+        let copy = "redis.call('RESTORE', KEYS[2], 0, redis.call('DUMP', KEYS[1]))";
+        let set = format!("HSETEX h PXAT {FAR} FIELDS 1 f v");
+        run_all(&primary, &[&set, &format!("EVAL \"{copy}\" 2 h copy")]);
+        wait_until_caught_up(&primary, &replica);
+        assert_field_ttl(&replica, "copy");
+    }
+}
+
 #[test]
 fn newer_data_reaches_redis_8() {
     let Some(redis) = NewerPeer::Redis.start() else { return };

@@ -53,6 +53,9 @@ directives! {
         /// Ringfort only. Between Ringfort nodes, send the log together with the snapshot, and
         /// resume a full sync after a disconnect.
         repl_interleaved_sync: bool = "repl-interleaved-sync", ValueSyntax::Own, 0, "yes";
+        /// Ringfort only. Whether hash field TTLs are sent inside EVAL while a replica may
+        /// [lack them](limits.md#newer-commands-on-older-replicas). All replicas then need EVAL.
+        repl_guard_field_ttls: bool = "repl-guard-field-ttls", ValueSyntax::Own, 0, "yes";
         /// Use a second connection for a full sync with Redis 8.
         repl_rdb_channel: bool = "repl-rdb-channel", ValueSyntax::Own, HIDDEN, "yes";
         /// The memory in which a replica buffers the log during a full sync; the rest goes to a
