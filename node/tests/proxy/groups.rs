@@ -469,3 +469,23 @@ fn a_new_group_gets_the_setting_for_keyspace_events() {
         (reply.texts()[1] == "xE").then_some(())
     });
 }
+
+/// Regression: a group that refuses SCAN is not taken for an empty one when the slot map is built.
+#[test]
+fn a_slot_map_waits_for_a_group_that_has_keys_and_refuses_scan() {
+    let nodes = [0; 2].map(|_| Server::Redis.node());
+    assert_eq!(nodes[1].connect().run("SET {t}key moved"), Reply::ok());
+    for node in &nodes {
+        assert_eq!(node.connect().run("ACL SETUSER default -scan"), Reply::ok());
+    }
+    let lines = [
+        format!("group 0 {} 0-1023", nodes[0].address()),
+        format!("group 1 {}", nodes[1].address()),
+        "timeout 30000".to_owned(),
+    ];
+    let mut proxy = Start::proxy(&lines).node_after_log_line("group 1 may have keys");
+    assert_eq!(nodes[1].connect().run("ACL SETUSER default +scan"), Reply::ok());
+    assert!(proxy.wait_for_log("except for 1 whose keys are at other groups"));
+    let mut client = eventually("the proxy listens", || proxy.try_connect().ok());
+    assert_eq!(client.run("GET {t}key").text(), "moved");
+}

@@ -43,7 +43,7 @@ pub(super) enum CallPurpose {
     Kill { group: Group, client: i64 },
     /// A request that stores operators' slot move requests in a backend group's slot table.
     MoveRequest(Group),
-    /// A SCAN for the [census](super::census) of a backend group.
+    /// A request for the [census](super::census) of a backend group.
     Census(Group),
     /// A request for one step of moving slots away from this backend group.
     Step(Group),

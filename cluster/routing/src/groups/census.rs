@@ -3,15 +3,16 @@
 //! A first startup cannot be told apart from the loss of the map at every group. After such a loss,
 //! the configured slots would hide the keys of slots that had been moved. So the groups are scanned
 //! first, and a slot goes to another group if that has keys of it and the configured one has none.
+//! A group that refuses SCAN holds that up, unless it has no keys.
 
 use std::collections::BTreeMap;
 
 use ringfort_resp::{RemoteError, Value};
 
-use super::action::{CallPurpose, GroupsOutput};
+use super::action::{Action, CallPurpose, GroupsOutput};
 use super::record::Group;
 use super::slot::Slot;
-use super::{RETRY_MS, scripts};
+use super::{CALM_MS, RETRY_MS, refusal, scripts};
 
 /// A full scan would delay the first startup in front of large groups. So it ends after this many
 /// pages, unless the keys so far contradict the configured slots.
@@ -31,6 +32,9 @@ struct GroupScan {
     pages: u32,
     is_asked: bool,
     is_done: bool,
+    /// The error for the last SCAN. The next request then counts the group's keys instead.
+    refusal: Option<String>,
+    has_warned: bool,
     rests_until_ms: u64,
 }
 
@@ -54,24 +58,45 @@ impl Census {
             is_complete = false;
             if !scan.is_asked && now_ms >= scan.rests_until_ms {
                 scan.is_asked = true;
-                let command = scripts::scan(scan.cursor.as_deref().unwrap_or(b"0"));
+                let command = match scan.refusal {
+                    Some(_) => scripts::count_keys(),
+                    None => scripts::scan(scan.cursor.as_deref().unwrap_or(b"0")),
+                };
                 out.ask(group, command, CallPurpose::Census(group));
             }
         }
         is_complete
     }
 
-    /// Counts the keys in a reply to SCAN. `reply` is `None` if the group has not answered.
-    pub fn handle_page(&mut self, now_ms: u64, group: Group, reply: Option<&Value>) {
+    /// Takes the reply to the last request to `group`. It is `None` if the group has not answered.
+    pub fn handle_reply(
+        &mut self,
+        now_ms: u64,
+        group: Group,
+        reply: Option<&Value>,
+        out: &mut GroupsOutput,
+    ) {
         let scan = self.scans.entry(group).or_default();
         scan.is_asked = false;
         let Some(reply) = reply.filter(|reply| !is_temporary_error(reply)) else {
             scan.rests_until_ms = now_ms + RETRY_MS;
             return;
         };
+        if let Some(refusal) = scan.refusal.take() {
+            scan.is_done = *reply == Value::Integer(0);
+            scan.rests_until_ms = now_ms + CALM_MS;
+            if !scan.is_done && !scan.has_warned {
+                scan.has_warned = true;
+                out.actions.push_back(Action::Warn(format!(
+                    "No slot is served, because no group stores a slot map, and group {group} may \
+                     have keys but refuses SCAN ({refusal}). Allow SCAN there until the proxy has \
+                     built the map"
+                )));
+            }
+            return;
+        }
         let Some(page) = scripts::Page::read(reply) else {
-            // A group that refuses SCAN cannot have taken part in a move.
-            scan.is_done = true;
+            scan.refusal = Some(refusal(reply));
             return;
         };
         scan.pages += 1;
@@ -102,7 +127,7 @@ impl Census {
     }
 }
 
-/// Taking such an error for a refusal of SCAN would hide the group's keys.
+/// Such an error passes without an operator.
 fn is_temporary_error(reply: &Value) -> bool {
     use RemoteError::{Busy, Loading, PrimaryDown};
     let Value::Error(text) = reply else { return false };
@@ -110,11 +135,19 @@ fn is_temporary_error(reply: &Value) -> bool {
 }
 
 #[test]
-fn a_group_that_is_loading_is_scanned_again() {
+fn only_an_empty_group_may_refuse_scan() {
     let group = Group::new(0).unwrap();
-    let mut census = Census::default();
-    census.handle_page(0, group, Some(&Value::Error(b"LOADING the dataset"[..].into())));
-    assert!(!census.scans[&group].is_done);
-    census.handle_page(0, group, Some(&Value::Error(b"NOPERM no SCAN"[..].into())));
-    assert!(census.scans[&group].is_done);
+    let outcome = |replies: &[&Value]| {
+        let mut census = Census::default();
+        let mut out = GroupsOutput::default();
+        for reply in replies {
+            census.handle_reply(0, group, Some(reply), &mut out);
+        }
+        (census.scans[&group].is_done, out.actions.len())
+    };
+    let loading = Value::Error(b"LOADING the dataset"[..].into());
+    let refused = Value::Error(b"NOPERM no SCAN"[..].into());
+    assert_eq!(outcome(&[&loading, &loading]), (false, 0));
+    assert_eq!(outcome(&[&refused, &Value::Integer(0)]), (true, 0));
+    assert_eq!(outcome(&[&refused, &Value::Integer(3), &refused, &refused]), (false, 1));
 }

@@ -250,7 +250,9 @@ impl Machine {
             CallPurpose::Kill { group, client } => {
                 self.handle_killed(group, client, reply.is_some())
             }
-            CallPurpose::Census(group) => self.census.handle_page(now_ms, group, reply),
+            CallPurpose::Census(group) => {
+                self.census.handle_reply(now_ms, group, reply, &mut self.out);
+            }
             CallPurpose::MoveRequest(group) => self.handle_move_request_reply(group, reply),
             CallPurpose::Step(from) | CallPurpose::Carry { from, .. } => {
                 self.handle_step(from, call, reply);

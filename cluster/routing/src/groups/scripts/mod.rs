@@ -198,6 +198,12 @@ pub fn scan(cursor: &[u8]) -> Command {
     [&b"SCAN"[..], cursor, b"COUNT", COUNT].map(<[u8]>::to_vec).into()
 }
 
+/// Builds the EVAL that counts a group's keys, without the proxies' own.
+pub fn count_keys() -> Command {
+    const COUNT_KEYS: &str = "return redis.call('DBSIZE') - redis.call('EXISTS', unpack(KEYS))";
+    script(COUNT_KEYS, &[], 0, Vec::new())
+}
+
 /// A reply to SCAN, without the proxies' own keys.
 pub struct Page<'a> {
     pub cursor: &'a [u8],
