@@ -4,101 +4,101 @@
 //! calls of a class's commands then rise without any of its events. That is no proof, because a
 //! command may change nothing, so it only causes a last scan.
 
-use ringfort_client::Info;
-
-use crate::server::calls_of;
-
-struct EventClass {
-    /// Pops are left out, because clients poll with them.
-    commands: &'static [&'static str],
-    /// The events that no command is named after.
-    other_events: &'static [&'static str],
-}
+use ringfort_client::{Info, attribute};
+use ringfort_commands::table::lookup::lookup_full;
+use ringfort_commands::table::{Flags, ProcessRole};
 
 /// The classes `g`, `$`, `l`, `s`, `h`, `z`, `t` and `d` of `notify-keyspace-events`.
-const CLASSES: [EventClass; 8] = [
-    EventClass {
-        commands: &[
-            "del",
-            "unlink",
-            "expire",
-            "pexpire",
-            "expireat",
-            "pexpireat",
-            "persist",
-            "rename",
-            "renamenx",
-            "restore",
-            "copy",
-            "move",
-        ],
-        other_events: &["rename_from", "copy_to", "move_from"],
-    },
-    EventClass {
-        commands: &[
-            "set",
-            "setex",
-            "psetex",
-            "setnx",
-            "mset",
-            "msetnx",
-            "getset",
-            "append",
-            "setrange",
-            "setbit",
-            "incr",
-            "incrby",
-            "decr",
-            "decrby",
-            "incrbyfloat",
-            "pfadd",
-        ],
-        other_events: &[],
-    },
-    EventClass {
-        commands: &["lpush", "rpush", "linsert", "lset", "lrem", "ltrim"],
-        other_events: &[],
-    },
-    EventClass {
-        commands: &["sadd", "srem", "sinterstore", "sunionstore", "sdiffstore"],
-        other_events: &[],
-    },
-    EventClass {
-        commands: &["hset", "hmset", "hsetnx", "hsetex", "hdel", "hincrby", "hincrbyfloat"],
-        other_events: &[],
-    },
-    EventClass {
-        commands: &["zadd", "zincrby", "zrem", "geoadd", "zinterstore", "zunionstore"],
-        other_events: &["zincr"],
-    },
-    EventClass { commands: &["xadd", "xdel", "xtrim"], other_events: &[] },
-    EventClass {
-        commands: &["json.set", "json.del", "json.merge", "json.numincrby", "json.arrappend"],
-        other_events: &[],
-    },
-];
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EventClass {
+    Generic,
+    String,
+    List,
+    Set,
+    Hash,
+    SortedSet,
+    Stream,
+    Module,
+}
+
+const CLASSES: usize = EventClass::Module as usize + 1;
+
+impl EventClass {
+    /// Returns the class of a write command or of an event. Most events are named after a command.
+    fn of(name: &str) -> Option<EventClass> {
+        match name {
+            "getdel" | "getex" | "delex" | "delifeq" | "rename_from" | "copy_to" | "move_from" => {
+                return Some(EventClass::Generic);
+            }
+            "sort" | "sortstore" => return Some(EventClass::List),
+            "zincr" | "zrembyscore" | "zrembyrank" | "zrembylex" => {
+                return Some(EventClass::SortedSet);
+            }
+            _ => {}
+        }
+        let spec = lookup_full(ProcessRole::OfData, name.as_bytes())?;
+        match spec.docs.group {
+            _ if !spec.flags.contains(Flags::WRITE) => None,
+            "generic" => Some(EventClass::Generic),
+            "string" | "bitmap" | "hyperloglog" => Some(EventClass::String),
+            "list" => Some(EventClass::List),
+            "set" => Some(EventClass::Set),
+            "hash" => Some(EventClass::Hash),
+            "sorted-set" | "geo" => Some(EventClass::SortedSet),
+            "stream" => Some(EventClass::Stream),
+            _ => spec.name.starts_with("json.").then_some(EventClass::Module),
+        }
+    }
+}
 
 /// A number of calls or of events for each class.
 #[derive(Clone, Copy, Default)]
-pub struct ClassCounts([u64; CLASSES.len()]);
+pub struct ClassCounts([u64; CLASSES]);
 
 impl ClassCounts {
     /// `commands` is a reply to `INFO commandstats`.
     pub fn of_calls(commands: &Info) -> ClassCounts {
-        ClassCounts(CLASSES.map(|class| calls_of(commands, class.commands)))
+        let mut counts = ClassCounts::default();
+        for (field, stats) in commands.fields() {
+            let Some(name) = field.strip_prefix("cmdstat_") else { continue };
+            let Some(class) = EventClass::of(name) else { continue };
+            let calls: u64 = attribute(stats, "calls").and_then(|it| it.parse().ok()).unwrap_or(0);
+            counts.0[class as usize] += calls;
+            // An empty result deletes the destination, and its only event is `del`.
+            if name.ends_with("store") || matches!(name, "sort" | "bitop") {
+                counts.0[EventClass::Generic as usize] += calls;
+            }
+        }
+        counts
     }
 
     pub fn count_event(&mut self, event: &str) {
-        let has_event = |class: &EventClass| {
-            class.commands.contains(&event) || class.other_events.contains(&event)
-        };
-        if let Some(class) = CLASSES.iter().position(has_event) {
-            self.0[class] += 1;
+        if let Some(class) = EventClass::of(event) {
+            self.0[class as usize] += 1;
         }
     }
 
     /// Whether these events lack a class whose calls have changed from `first` to `last`.
     pub fn lacks_class(&self, first: &ClassCounts, last: &ClassCounts) -> bool {
-        (0..CLASSES.len()).any(|class| self.0[class] == 0 && first.0[class] != last.0[class])
+        (0..CLASSES).any(|class| self.0[class] == 0 && first.0[class] != last.0[class])
+    }
+}
+
+#[test]
+fn every_write_of_a_data_type_has_a_class() {
+    for (names, class) in [
+        ("del getdel getex rename_from", Some(EventClass::Generic)),
+        ("set bitfield pfmerge", Some(EventClass::String)),
+        ("lpop blpop lmove sort", Some(EventClass::List)),
+        ("spop smove", Some(EventClass::Set)),
+        ("hset hexpire", Some(EventClass::Hash)),
+        ("zpopmin zremrangebyscore geoadd zincr", Some(EventClass::SortedSet)),
+        ("xadd xgroup|create", Some(EventClass::Stream)),
+        ("json.set JSON.CLEAR", Some(EventClass::Module)),
+        ("get lrange flushall expired", None),
+    ] {
+        for name in names.split(' ') {
+            assert_eq!(EventClass::of(name), class, "{name}");
+        }
     }
 }
