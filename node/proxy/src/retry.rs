@@ -30,6 +30,9 @@ const SCRIPT_WHILE_MOVING: &str = "ERR a script that may use undeclared keys can
                                    has ended. If all scripts declare their keys, set 'backend \
                                    trust-scripts yes'";
 
+/// Makes a client send the source of its script. Some clients compare the whole text.
+const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
 pub struct PendingRetry {
     pub due_us: u64,
     pub kind: UpstreamKind,
@@ -307,9 +310,15 @@ impl Proxy {
                     let reason = PATTERNS_WHILE_MOVING.to_owned();
                     self.retry_later(PendingRetry { reason, ..again });
                 }
+                // The proxy's own scripts declare their keys.
                 RouteDecision::Move(from, to) | RouteDecision::SourceOnly(from, to)
-                    if self.may_miss_undeclared_keys(&again.command, from, to) =>
+                    if !matches!(again.waiting.origin, Origin::Task { .. })
+                        && self.may_miss_undeclared_keys(&again.command, from, to) =>
                 {
+                    if self.lacks_source(&again.command) {
+                        self.fail_waiting(&again.waiting, NO_SCRIPT);
+                        continue;
+                    }
                     let reason = SCRIPT_WHILE_MOVING.to_owned();
                     self.retry_later(PendingRetry { reason, ..again });
                 }

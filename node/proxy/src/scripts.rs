@@ -104,8 +104,8 @@ impl Proxy {
         let mut may_miss = false;
         each_command(commands, |command| {
             let Handler::Script(which) = command.spec.handler else { return };
-            // Without a hash tag, undeclared keys stay together only if all slots do.
-            if !command.keys().any(|key| key.contains(&b'{')) && !Slot::all().all(is_moving) {
+            // A script without keys can rely on its backend only if all slots are together.
+            if command.keys().next().is_none() && !Slot::all().all(is_moving) {
                 return;
             }
             let script = command.args.at(1);
@@ -120,6 +120,27 @@ impl Proxy {
             };
         });
         may_miss
+    }
+
+    /// Whether the encoded `commands` are a single EVALSHA of a script that the proxy does not have.
+    pub(super) fn lacks_source(&self, commands: &[u8]) -> bool {
+        let mut count = 0;
+        let mut is_unknown = false;
+        each_command(commands, |command| {
+            count += 1;
+            let is_kept = |id| lock(&self.shared.scripts).bodies.contains_key(&id);
+            is_unknown = matches!(command.spec.handler, Handler::Script(ScriptCommand::Evalsha))
+                && !parse_id(command.args.at(1)).is_some_and(is_kept);
+        });
+        count == 1 && is_unknown
+    }
+
+    /// Whether a slot is moving, so that an EVALSHA may need its script to be in the proxy.
+    fn needs_sources(&self) -> bool {
+        let RoutingTable::Groups(map, _) = &self.places else { return false };
+        let now_ms = self.server.now().mono_ms();
+        !self.shared.backends.trusts_scripts
+            && Slot::all().any(|slot| map.readable_source(slot, now_ms).is_some())
     }
 
     fn forget_loaded_scripts(&mut self) {
@@ -149,11 +170,17 @@ pub async fn run(client: &Client, command: &OwnedCommand) -> Result<Vec<u8>, Err
         }
         "exists" => {
             let values = any_of(answers)?;
+            // Clients ask before a pipeline or transaction, in which they cannot handle NOSCRIPT.
+            let needs_sources = client.worker.borrow().needs_sources();
             let scripts = lock(&shared.scripts);
             let exists = |(at, word): (usize, &&[u8])| {
                 let has = |value: &Value| value.members().get(at) == Some(&Value::Integer(1));
                 let is_kept = parse_id(word).is_some_and(|id| scripts.bodies.contains_key(&id));
-                let exists = if is_kept { values.iter().any(has) } else { values.iter().all(has) };
+                let exists = if is_kept {
+                    values.iter().any(has)
+                } else {
+                    !needs_sources && values.iter().all(has)
+                };
                 Value::Integer(exists.into())
             };
             Value::Array(words[2..].iter().enumerate().map(exists).collect())

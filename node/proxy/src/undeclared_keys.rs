@@ -4,13 +4,16 @@
 //! key would be missing at the target, and a new key of that name would replace the old one. So only
 //! the usual ways to name a declared key are accepted: `KEYS[…]`, and a local that holds nothing else.
 
-use ringfort_commands::table::Command;
+use ringfort_commands::table::{Command, Flags, lookup};
 use ringfort_server::outgoing::encoded;
 
 use super::answer::each_command;
 
 /// A name, a number, a string with its quotes, or one byte of an operator.
 type Token<'s> = &'s [u8];
+
+/// The name of a local variable, and the tokens of its initial value.
+type Local<'t, 's> = (Token<'s>, &'t [Token<'s>]);
 
 /// What stands for a declared key, and for any other value, in a command that a script calls.
 const DECLARED: &[u8] = b"\0declared";
@@ -19,25 +22,48 @@ const UNKNOWN: &[u8] = b"\0unknown";
 /// Returns `false` if the script may use other keys than those in `KEYS`.
 pub fn uses_only_declared_keys(source: &[u8]) -> bool {
     let Some(tokens) = tokens_of(source) else { return false };
+    let locals = locals_of(&tokens);
+    let is_call =
+        |value: &[Token]| matches!(value, [b"redis" | b"server", b".", b"call" | b"pcall"]);
+    let aliases: Vec<Token> =
+        locals.iter().filter(|(_, value)| is_call(value)).map(|(name, _)| *name).collect();
     let mut calls = Vec::new();
+    let mut mentions = 0;
     for at in 0..tokens.len() {
-        match &tokens[at..] {
-            [b".", b"call" | b"pcall", rest @ ..] => match arguments_of(rest) {
-                Some(arguments) => calls.push(arguments),
-                None => return false,
-            },
-            [b"redis" | b"server", b"[", ..] | [b"insert", b"(", b"KEYS", ..] => return false,
+        let after_function = match &tokens[at..] {
+            [b".", b"call" | b"pcall", rest @ ..] => rest,
+            [name, rest @ ..] if aliases.contains(name) => rest,
+            [b"redis" | b"server", b"[", ..]
+            | [b"insert", b"(", b"KEYS", ..]
+            | [b"local", b"KEYS", ..] => return false,
             rest if matches!(after_key(rest), Some([b"=", next, ..]) if *next != b"=") => {
                 return false;
             }
-            _ => {}
+            _ => continue,
+        };
+        match arguments_of(after_function) {
+            Some(arguments) => calls.push(arguments),
+            None => mentions += 1,
         }
     }
-    let locals = locals_with_keys(&tokens, &calls);
+    // `local name = redis.call` has two. Any other could pass the function on, to be called unseen.
+    if mentions != 2 * aliases.len() {
+        return false;
+    }
+    let keys = names_of_keys(&tokens, &locals, &calls);
     calls.iter().all(|arguments| {
-        let words = arguments.iter().map(|argument| word_of(argument, &locals));
+        let words: Vec<_> = arguments.iter().map(|argument| word_of(argument, &keys)).collect();
+        // The number of arguments does not matter here, and is unknown after `unpack(ARGV)`.
+        if let Some(spec) = lookup(words[0])
+            && let Some(position) = spec.only_key()
+            && !spec.flags.contains(Flags::PATTERN_KEYS)
+        {
+            return words.get(position) == Some(&DECLARED);
+        }
         let mut is_declared = false;
-        each_command(&encoded(words), |command| is_declared = has_only_declared_keys(&command));
+        each_command(&encoded(words.iter().copied()), |command| {
+            is_declared = has_only_declared_keys(&command)
+        });
         is_declared
     })
 }
@@ -108,25 +134,70 @@ fn after_key<'t, 's>(tokens: &'t [Token<'s>]) -> Option<&'t [Token<'s>]> {
     Some(&rest[end + 1..])
 }
 
-/// Returns the names that `local name = KEYS[…]` defines, and that otherwise appear only as whole
-/// arguments of `calls`. So nothing else can be assigned to them.
-fn locals_with_keys<'s>(tokens: &[Token<'s>], calls: &[Vec<&[Token<'s>]>]) -> Vec<Token<'s>> {
+/// Returns what each `local a, b = x, y` defines, up to its first value that is more than a term.
+fn locals_of<'t, 's>(tokens: &'t [Token<'s>]) -> Vec<Local<'t, 's>> {
     let mut locals = Vec::new();
     for at in 0..tokens.len() {
-        let [b"local", name, b"=", value @ ..] = &tokens[at..] else { continue };
-        let has_ended = match after_key(value) {
-            None | Some([b"and" | b"or", ..]) => false,
-            Some(rest) => rest.first().is_none_or(|next| next[0] == b';' || is_in_name(next[0])),
-        };
-        if !has_ended {
+        let [b"local", list @ ..] = &tokens[at..] else { continue };
+        let commas = list.chunks(2).take_while(|pair| matches!(pair, [_, b","])).count();
+        let Some((names, [b"=", values @ ..])) = list.split_at_checked(2 * commas + 1) else {
             continue;
-        }
-        let arguments = calls.iter().flatten().filter(|argument| ***argument == [*name]).count();
-        if tokens.iter().filter(|token| *token == name).count() == arguments + 1 {
-            locals.push(*name);
+        };
+        let mut values = values;
+        for name in names.iter().step_by(2) {
+            let Some((value, rest)) = values.split_at_checked(term_len(values)) else { break };
+            let has_ended = match rest {
+                [] | [b"," | b";", ..] => true,
+                [b"and" | b"or", ..] => false,
+                [next, ..] => is_in_name(next[0]),
+            };
+            if has_ended {
+                locals.push((*name, value));
+            }
+            let [b",", others @ ..] = rest else { break };
+            values = others;
         }
     }
     locals
+}
+
+/// Returns the number of tokens in a leading name or literal, with its fields, indexes and calls.
+fn term_len(tokens: &[Token]) -> usize {
+    let mut depth = 0;
+    for (at, token) in tokens.iter().enumerate() {
+        match *token {
+            b"(" | b"[" | b"{" => depth += 1,
+            b")" | b"]" | b"}" if depth > 0 => depth -= 1,
+            b"." => {}
+            _ if depth > 0 || at == 0 || tokens[at - 1] == b"." => {}
+            _ => return at,
+        }
+    }
+    tokens.len()
+}
+
+/// Returns the names that are defined as `KEYS[…]` or by a loop over `KEYS`, and that otherwise
+/// appear only as whole arguments of `calls`. So nothing else can be assigned to them.
+fn names_of_keys<'s>(
+    tokens: &[Token<'s>],
+    locals: &[Local<'_, 's>],
+    calls: &[Vec<&[Token<'s>]>],
+) -> Vec<Token<'s>> {
+    let with_keys = locals.iter().filter(|(_, value)| matches!(after_key(value), Some([])));
+    let mut defined: Vec<Token<'s>> = with_keys.map(|(name, _)| *name).collect();
+    for head in tokens.windows(10) {
+        if let [b"for", _, b",", name, b"in", b"ipairs" | b"pairs", b"(", b"KEYS", b")", b"do"] =
+            head
+        {
+            defined.push(*name);
+        }
+    }
+    let is_only_passed = |name: &Token<'s>| {
+        let count = |tokens: &[Token<'s>]| tokens.iter().filter(|token| *token == name).count();
+        let arguments = calls.iter().flatten().filter(|argument| ***argument == [*name]).count();
+        count(tokens) == count(&defined) + arguments
+    };
+    defined.iter().copied().filter(is_only_passed).collect()
 }
 
 fn word_of<'s>(argument: &[Token<'s>], locals: &[Token<'s>]) -> &'s [u8] {
@@ -165,6 +236,12 @@ mod tests {
             "local key = KEYS[1] -- it's a counter\nreturn redis.pcall(\"INCRBY\", key, f(1, 2))",
             "for i = 1, #KEYS do redis.call('SET', KEYS[i], 'a\\'' .. i) end redis.call('TIME')",
             "return redis.call('MGET', unpack(KEYS))",
+            "local key, n = KEYS[1], ARGV[1] return redis.call('INCRBY', key, n)",
+            "local n, key = tonumber(ARGV[1]), KEYS[1] return redis.call('INCRBY', key, n)",
+            "for i, key in ipairs(KEYS) do redis.call('GET', key) end \
+             for _, key in pairs(KEYS) do redis.call('DEL', key) end",
+            "redis.call('HSET', KEYS[1], unpack(ARGV))",
+            "local rcall = redis.call return rcall('GET', KEYS[1])",
         ] {
             assert!(uses_only_declared_keys(source.as_bytes()), "{source}");
         }
@@ -184,6 +261,16 @@ mod tests {
             "local key = KEYS[1] key = ARGV[1] redis.call('GET', key)",
             "KEYS[1] = ARGV[1] redis.call('GET', KEYS[1])",
             "redis.call('GET",
+            "local n, key = KEYS[1], ARGV[1] redis.call('GET', key)",
+            "local n, key = 1 n, other = 2, KEYS[1] redis.call('GET', key)",
+            "local key = KEYS[2] or ARGV[1] redis.call('GET', key)",
+            "local key = KEYS[1] for _, key in ipairs(ARGV) do redis.call('GET', key) end",
+            "for key, _ in ipairs(KEYS) do redis.call('GET', key) end",
+            "local KEYS = ARGV redis.call('GET', KEYS[1])",
+            "redis.call('HSET', unpack(ARGV))",
+            "redis.call('SORT_RO', KEYS[1], unpack(ARGV))",
+            "local run = redis.call pcall(run, 'GET', ARGV[1])",
+            "local run = redis.call local other = run other('GET', ARGV[1])",
         ] {
             assert!(!uses_only_declared_keys(source.as_bytes()), "{source}");
         }

@@ -489,3 +489,31 @@ fn a_slot_map_waits_for_a_group_that_has_keys_and_refuses_scan() {
     let mut client = eventually("the proxy listens", || proxy.try_connect().ok());
     assert_eq!(client.run("GET {t}key").text(), "moved");
 }
+
+/// Regression: during a move, a proxy asks for a script that it has not seen, and holds an unproven
+/// script although its declared key has no hash tag.
+#[test]
+fn a_moving_slot_needs_the_source_of_every_script() {
+    let nodes = [0; 2].map(|_| Server::Redis.node());
+    let proxy = proxy_for_tags(&nodes, 1);
+    let mut client = proxy.connect();
+    assert_eq!(client.run("MSET t 1 {t}:id 41"), Reply::ok());
+    let only_declared = ["ACL", "SETUSER", "default", "-restore", "(+restore ~t)"];
+    assert_eq!(nodes[1].connect().call(&only_declared), Reply::ok());
+    let load = ["SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])"];
+    let [id, _] = nodes.each_ref().map(|node| node.connect().call(&load).text());
+    assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
+    eventually("the move is stuck", || {
+        client.run("PROXY SLOTS").text().contains("NOPERM").then_some(())
+    });
+    let by_id = format!("EVALSHA {id} 1 t");
+    assert!(client.run(&by_id).error().starts_with("NOSCRIPT"));
+    assert_eq!(client.call(&load).text(), id);
+    assert_eq!(client.run(&by_id), Reply::Integer(2));
+    let undeclared = ["EVAL", "return redis.call('INCR', '{' .. KEYS[1] .. '}:id')", "1", "t"];
+    let impatient = proxy_for_groups(&nodes.each_ref(), &["timeout 500"]);
+    eventually("the script is refused", || {
+        let reply = impatient.connect().call(&undeclared);
+        reply.error().contains("while its slot is moving").then_some(())
+    });
+}
