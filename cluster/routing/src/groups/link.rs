@@ -24,6 +24,8 @@ pub(super) struct GroupLink {
     /// Whether the backend group stored no slot ownership records at its last reply.
     pub is_bare: bool,
     pub until_ms: u64,
+    /// How long the last successful lease renewal took.
+    pub round_trip_ms: u64,
     /// Whether the backend group has made this proxy the one that moves slots away from it.
     pub is_mover: bool,
     /// Versions of a backend group's slot table that the proxy's workers do not all route by yet,
@@ -135,6 +137,7 @@ impl Machine {
             return;
         };
         link.trouble = None;
+        link.round_trip_ms = now_ms.saturating_sub(sent_ms);
         link.due_ms = sent_ms + pace_ms;
         link.is_mover = lease.is_mover;
         let until_ms = sent_ms + LEASE_MS - MARGIN_MS;

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[cfg(test)]
 use super::InjectedBug;
-use super::action::Call;
+use super::action::{Action, Call};
 use super::record::{Epoch, Group, Location, MoveStage, SlotRecord};
 use super::scripts::TableVersion;
 use super::slot::Slot;
-use super::{CALM_MS, Machine, RETRY_MS};
+use super::{CALM_MS, LEASE_MS, Machine, RETRY_MS};
 
 use steps::MoveStep;
 
@@ -31,6 +31,8 @@ const CLOSING_MS_MAX: u64 = 500;
 /// timeout for that doubles, at most twice. A silent proxy's lease has expired by then, so the
 /// cause is slow or distant nodes, whose slots would otherwise never close.
 const ATTEMPTS_PER_LIMIT: u32 = 5;
+/// The round trips that closing a slot may take: seven steps, and the renewals that they wait for.
+const CLOSING_ROUND_TRIPS: u64 = 12;
 /// How long a slot serves clients again after draining its commands for a move has timed out.
 /// Doubles with each further timeout.
 const OPEN_MS: u64 = 1000;
@@ -123,7 +125,7 @@ impl Mover {
 
     /// Plans the steps that take a batch of moving slots to its next stage. `life` identifies the
     /// incarnation of the target group's slot table.
-    fn plan(&mut self, batch: Batch, life: &str, now_ms: u64) {
+    fn plan(&mut self, batch: Batch, life: &str, round_trip_ms: u64, now_ms: u64) {
         let from = batch.from;
         let to = batch.to;
         let steps = match batch.stage {
@@ -166,7 +168,11 @@ impl Mover {
         });
         self.plan.retain(|step| !is_clean || !matches!(step, MoveStep::Clean { .. }));
         let is_closing = batch.stage == MoveStage::Closing;
-        let closing_ms = CLOSING_MS_MAX << (self.failed_closings / ATTEMPTS_PER_LIMIT).min(2);
+        let mut closing_ms = CLOSING_MS_MAX << (self.failed_closings / ATTEMPTS_PER_LIMIT).min(2);
+        // One slow renewal is no reason to let clients wait longer, so the first attempt ignores it.
+        if self.failed_closings > 0 {
+            closing_ms = closing_ms.max(LEASE_MS.min(CLOSING_ROUND_TRIPS * round_trip_ms));
+        }
         self.limit_ms = is_closing.then_some(now_ms + closing_ms);
         if batch.stage == MoveStage::Moving {
             self.failed_closings = 0;
@@ -240,6 +246,9 @@ impl Machine {
 
     fn advance_mover(&mut self, from: Group, mover: &mut Mover) {
         if mover.limit_ms.is_some_and(|limit_ms| self.now_ms >= limit_ms) {
+            if (mover.failed_closings + 1).is_power_of_two() {
+                self.warn_of_reopening(from, mover);
+            }
             // Reopen the slots, whichever step is pending. If that was the last step and it has
             // succeeded, this change fails its epoch check.
             mover.plan = [MoveStep::Advance(MoveStage::Leaving)].into();
@@ -275,7 +284,8 @@ impl Machine {
             mover.is_idle = batch.is_none();
             let Some(batch) = batch else { return };
             let life = self.links.get(&batch.to).map_or("", |link| &link.known.life);
-            mover.plan(batch, life, self.now_ms);
+            let round_trip_ms = self.round_trip_ms(&batch);
+            mover.plan(batch, life, round_trip_ms, self.now_ms);
             #[cfg(test)]
             mover.plan.retain(|step| match self.fault {
                 Some(InjectedBug::WaitsForNobody) => {
@@ -287,6 +297,28 @@ impl Machine {
             });
         }
         self.take_step(from, mover);
+    }
+
+    /// Returns the round trip to the slower of a batch's two groups.
+    fn round_trip_ms(&self, batch: &Batch) -> u64 {
+        let links = [batch.from, batch.to].map(|group| self.links.get(&group));
+        links.into_iter().flatten().map(|link| link.round_trip_ms).max().unwrap_or(0)
+    }
+
+    fn warn_of_reopening(&mut self, from: Group, mover: &Mover) {
+        let Some(batch) = &mover.batch else { return };
+        let cause = match (&mover.trouble, mover.plan.front()) {
+            (Some(trouble), _) => trouble.as_str(),
+            (None, Some(MoveStep::Survey(_))) => "not every proxy has confirmed it",
+            (None, _) => "a group has not answered",
+        };
+        let text = format!(
+            "Slots of group {from} did not close in time to move to group {}: {cause}, with a round \
+             trip of {} ms. They serve clients until the next attempt",
+            batch.to,
+            self.round_trip_ms(batch)
+        );
+        self.out.actions.push_back(Action::Warn(text));
     }
 
     /// Selects the next batch of slots to move away from the backend group, if any. Moves in later
@@ -308,4 +340,17 @@ impl Machine {
         let slots = slots.map(|(_, _, slot, record)| (*slot, *record)).collect();
         Some(Batch { stage, from: group, to, slots })
     }
+}
+
+#[test]
+fn the_time_to_close_follows_the_round_trip_after_a_failure() {
+    let limit_ms = |failed_closings, round_trip_ms| {
+        let [from, to] = [0, 1].map(|number| Group::new(number).unwrap());
+        let batch = Batch { stage: MoveStage::Closing, from, to, slots: BTreeMap::new() };
+        let mut mover = Mover { failed_closings, ..Mover::default() };
+        mover.plan(batch, "", round_trip_ms, 0);
+        mover.limit_ms.unwrap()
+    };
+    assert_eq!([limit_ms(0, 400), limit_ms(1, 1)], [CLOSING_MS_MAX; 2]);
+    assert_eq!([limit_ms(1, 400), limit_ms(1, 4000)], [4800, LEASE_MS]);
 }
