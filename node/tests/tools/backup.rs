@@ -374,3 +374,22 @@ fn a_merge_fails_if_a_backend_of_a_proxy_is_flushed() {
     assert!(!tool.wait().success(), "{}", tool.log());
     assert!(tool.log().contains("a backend of the proxy"), "{}", tool.log());
 }
+
+/// Regression: a restore does not take CONFIG RESETSTAT at a backend of a proxy for a flush.
+#[test]
+fn a_merge_survives_a_reset_of_the_statistics_behind_a_proxy() {
+    let source = OURS.node();
+    let directory = CheckDirectory::new();
+    write_strings(from_ref(&source), 20_000);
+    run_in(&directory, &format!("backup {} backup", source.address())).is(0, &[]);
+    let backend = OURS.node();
+    run_all(&mut backend.connect(), &["FLUSHALL"]);
+    let proxy = proxy_for_servers(&[&backend], &[]);
+    let relay = ThrottledRelay::to(proxy.port(), 50_000);
+    let line = format!("restore backup 127.0.0.1:{} --merge", relay.port());
+    let mut tool = spawn_in(&directory, &line);
+    relay.wait_until_used_up();
+    run_all(&mut backend.connect(), &["CONFIG RESETSTAT"]);
+    relay.allow(u64::MAX / 2);
+    assert!(tool.wait().success(), "{}", tool.log());
+}

@@ -1,5 +1,7 @@
 //! What `import` and `restore` both need of the deployment that they write to.
 
+use std::collections::BTreeMap;
+
 use ringfort_client::Info;
 use ringfort_client::terminal::{counted, quoted};
 use ringfort_resp::Value;
@@ -54,17 +56,19 @@ pub fn flushes(target: &mut Deployment) -> Result<u64> {
     Ok(total)
 }
 
-/// Returns a line for each backend, if the target is a Ringfort proxy. The line changes if that
-/// backend restarts, fails over or is flushed.
-pub fn backends(target: &mut Deployment) -> Result<Vec<String>> {
-    let mut lines = Vec::new();
+/// Returns the number of flushes of each backend, if the target is a Ringfort proxy. A backend's
+/// name changes if it restarts or fails over.
+pub fn backends(target: &mut Deployment) -> Result<BTreeMap<String, u64>> {
+    let mut backends = BTreeMap::new();
     for primary in target.primaries() {
         if primary.info("server")?.field("ringfort_role") == Some("proxy") {
-            let backends = primary.info("backends")?;
-            lines.extend(backends.fields().map(|(_, line)| line.to_owned()));
+            for (_, line) in primary.info("backends")?.fields() {
+                let (name, flushes) = line.split_once(",flushes=").unwrap_or((line, ""));
+                backends.insert(name.to_owned(), flushes.parse().unwrap_or(0));
+            }
         }
     }
-    Ok(lines)
+    Ok(backends)
 }
 
 /// Fails if the target has evicted keys since it reported `before`. It accepts every write then,

@@ -1,6 +1,6 @@
 //! `ringfort restore`: verifies a whole backup, and only then writes its keys to the target.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
@@ -60,7 +60,7 @@ struct BackupFile {
 /// What shows that the target has lost keys, if it changes during the restore.
 struct TargetState {
     processes: String,
-    backends: Vec<String>,
+    backends: BTreeMap<String, u64>,
     flushes: u64,
     evictions: u64,
 }
@@ -129,7 +129,8 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         return Err(incomplete(Error::new("a database of the target has been flushed or swapped")));
     }
     let backends = target::backends(&mut target).map_err(incomplete)?;
-    if before.backends.iter().any(|backend| !backends.contains(backend)) {
+    // CONFIG RESETSTAT lowers the number of flushes.
+    if before.backends.iter().any(|(name, then)| backends.get(name).is_none_or(|now| now > then)) {
         return Err(incomplete(Error::new(
             "a backend of the proxy has been flushed, has restarted or has failed over",
         )));
