@@ -251,7 +251,8 @@ fn redis_7_behind_a_replica_applies_the_writes_around_field_ttls() {
 #[test]
 fn redis_7_does_not_resume_across_unguarded_field_ttls() {
     let primary = Server::Ours(1).node();
-    let [sibling, redis] = [Server::Ours(1), Server::Redis].map(|kind| replica_of(&primary, kind));
+    let [sibling, mut redis] =
+        [Server::Ours(1), Server::Redis].map(|kind| replica_of(&primary, kind));
     config_set(&primary, "repl-ping-replica-period", "3600");
     run_all(&primary, &["SET n 0"]);
     wait_until_caught_up(&primary, &sibling);
