@@ -8,6 +8,8 @@ use ringfort_client::{Info, attribute};
 use ringfort_commands::table::lookup::lookup_full;
 use ringfort_commands::table::{Flags, ProcessRole};
 
+use super::silent_writes::GROUP_COMMANDS;
+
 /// The classes `g`, `$`, `l`, `s`, `h`, `z`, `t` and `d` of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EventClass {
@@ -45,6 +47,8 @@ impl EventClass {
             "set" => Some(EventClass::Set),
             "hash" => Some(EventClass::Hash),
             "sorted-set" | "geo" => Some(EventClass::SortedSet),
+            // These never have events, and are counted separately.
+            "stream" if GROUP_COMMANDS.contains(&spec.name) => None,
             "stream" => Some(EventClass::Stream),
             _ => spec.name.starts_with("json.").then_some(EventClass::Module),
         }
@@ -95,7 +99,7 @@ fn every_write_of_a_data_type_has_a_class() {
         ("zpopmin zremrangebyscore geoadd zincr", Some(EventClass::SortedSet)),
         ("xadd xgroup|create", Some(EventClass::Stream)),
         ("json.set JSON.CLEAR", Some(EventClass::Module)),
-        ("get lrange flushall expired", None),
+        ("get lrange flushall xack expired", None),
     ] {
         for name in names.split(' ') {
             assert_eq!(EventClass::of(name), class, "{name}");

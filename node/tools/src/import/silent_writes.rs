@@ -65,7 +65,7 @@ const SEARCH_COMMANDS: [&str; 11] = [
 ];
 
 /// Commands that change a stream's consumer groups.
-const GROUP_COMMANDS: [&str; 6] =
+pub const GROUP_COMMANDS: [&str; 6] =
     ["xreadgroup", "xack", "xackdel", "xclaim", "xautoclaim", "xnack"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
