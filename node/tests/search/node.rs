@@ -283,5 +283,7 @@ fn a_new_field_can_leave_out_the_existing_keys() {
     assert_eq!(count(&mut client, "common"), 5);
     assert_eq!(count(&mut client, "@n:[0 9]"), 2);
     run(&mut client, "FT.ALTER i SCHEMA ADD g TAG");
+    // Only a query on the new field waits for the scan.
+    count(&mut client, "@g:{any}");
     assert_eq!(count(&mut client, "@n:[0 9]"), 8);
 }
