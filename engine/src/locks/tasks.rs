@@ -191,6 +191,7 @@ impl TaskGuard {
     ) {
         self.parked_ref.with(worker, |worker| worker.commit_unit(effects, exclusive));
         worker.unlock_parked(self.parked.expect("the guard owns its locks"));
+        worker.resume_demotion();
     }
 
     /// Unlocks the stripes, unless they belong to an enclosing transaction.

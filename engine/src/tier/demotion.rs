@@ -182,6 +182,13 @@ impl<N: Node> Worker<N> {
         }
     }
 
+    /// Wakes the workers whose demotion waits for the stripes that a unit has just unlocked.
+    pub(crate) fn resume_demotion(&self) {
+        if let Some(tier) = self.tier() {
+            tier.shared.progress.raise();
+        }
+    }
+
     pub(crate) fn margin_bytes(&self) -> u64 {
         (self.settings().maxmemory / MARGIN_FRACTION).min(MARGIN_BYTES_MAX)
     }
@@ -286,8 +293,15 @@ impl<N: Node> Worker<N> {
 
     /// Returns the task's next step, unless it begins the next pass at once.
     fn end_pass(&mut self, pass: DemotionPass) -> Option<Next> {
-        self.own_tier().shared.set_unmovable(pass.unmovable);
         let pass_us = std::mem::take(&mut self.own_tier().demotion.pass_us);
+        // A rest would let writers continue. Scripts that each lock all keys while they load a value
+        // could then keep every pass out, and bring the whole tier into memory. A load must rest,
+        // because it waits for room while it holds the locks.
+        let was_locked_out = pass.is_partial && pass.visited_keys == 0;
+        if was_locked_out && self.own_tier().is_behind() && !N::is_data_partial(self) {
+            return Some(Next::Wait);
+        }
+        self.own_tier().shared.set_unmovable(pass.unmovable);
         if self.settings().tier.is_eager
             && let Some(next) = self.own_tier().end_eager_pass(pass, pass_us)
         {

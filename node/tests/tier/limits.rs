@@ -223,6 +223,23 @@ fn a_script_may_derive_more_values_than_fit_in_memory() {
     }
 }
 
+/// Regression: scripts that lock all keys one after the other must not keep demotion from running.
+#[test]
+fn scripts_that_change_undeclared_keys_wait_for_demotion() {
+    for workers in [1, 4] {
+        let node = limited(workers).node();
+        fill_with_sets(&node, 1000);
+        let script = "return redis.call('SREM', ARGV[1], 'missing')";
+        for _ in 0..3 {
+            let replies = for_each_key(&mut node.connect(), 0..1000, |_, key| {
+                vec!["EVAL".into(), script.into(), "0".into(), key]
+            });
+            assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+        }
+        assert_within_memory(&node);
+    }
+}
+
 /// Regression: the large reads of transactions take turns, so their memory does not add up.
 #[test]
 fn transactions_take_turns_to_read_their_values() {
