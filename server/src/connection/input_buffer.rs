@@ -36,10 +36,6 @@ impl InputBuffer {
     /// doubles. But doubling to the end would hold 1.5 times the argument during the last copy. The
     /// buffer therefore grows to its final size once an eighth has arrived, or at once if the
     /// previous command was at least half as long.
-    ///
-    /// An announced length may never arrive, so the capacity only doubles until an eighth has been
-    /// received, unless half as much has arrived for the `previous` long command. Then it grows to
-    /// the final size, because the last doublings would hold 1.5 times the argument while copying.
     pub fn reserve_for(&mut self, expected: usize, bytes: usize, previous: usize) {
         let len = self.len() + bytes;
         if self.consumed + len > self.bytes.capacity() {
