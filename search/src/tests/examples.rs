@@ -137,11 +137,11 @@ fn an_aggregation_in_dialect_3_computes_with_the_first_value_and_returns_all() {
             r#"JSON.SET b $ "{\"t\":[\"z\"],\"n\":9}""#,
         ])
         .check(
-            r#"FT.AGGREGATE i @t:{x} LOAD 1 @n DIALECT 3 => 1 [n [10,1]]
+            r#"FT.AGGREGATE i @t:{x} LOAD 1 @n DIALECT 3 => 1 [n [[10,1]]]
             FT.AGGREGATE i @t:{x} LOAD 1 @n DIALECT 2 => 1 [n 10]
-            FT.AGGREGATE i * SORTBY 1 @n DIALECT 3 => 2 [n 9] [n [10,1]]
+            FT.AGGREGATE i * SORTBY 1 @n DIALECT 3 => 2 [n 9] [n [[10,1]]]
             FT.AGGREGATE i * FILTER "@t=='x'" DIALECT 3 => 1 [t ["x","y"]]
-            FT.AGGREGATE i @t:{x} APPLY @n+1 AS m DIALECT 3 => 1 [n [10,1] m 11]
+            FT.AGGREGATE i @t:{x} APPLY @n+1 AS m DIALECT 3 => 1 [n [[10,1]] m 11]
             FT.AGGREGATE i @t:{x} APPLY @n+1 AS n DIALECT 3 => 1 [n 11]
             FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n AS s DIALECT 3 => 1 [s 19]"#,
         );
