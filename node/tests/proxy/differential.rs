@@ -269,7 +269,8 @@ fn is_listed_as_refused(name: &str) -> bool {
 
 /// Returns whether `reply` contains the text of an error from the manual's table of refusals.
 fn is_refusal(reply: &Reply) -> bool {
-    let table = MANUAL.split_once("| Error | Cause |").unwrap().1.split_once("\n\n").unwrap().0;
+    let rest = MANUAL.split_once("| Error | Cause |").unwrap().1;
+    let table = rest.split_once("\n\n").map_or(rest, |(table, _)| table);
     let mut texts = table.lines().filter_map(|row| row.strip_prefix("| `")?.split_once('`'));
     reply.is_error() && texts.any(|(text, _)| reply.error().contains(text))
 }
