@@ -33,7 +33,13 @@ fn limit(replica: &Node) -> i64 {
 
 /// Writes 30 MB to the primary: 3,000 keys with a TTL, a third of them in transactions.
 fn fill(primary: &Node) {
-    let (mut client, value) = (primary.connect(), "v".repeat(VALUE_BYTES as usize));
+    fill_in_batches(primary, || {});
+}
+
+/// Like [`fill`], and calls `after_batch` after every 500 KB.
+fn fill_in_batches(primary: &Node, after_batch: impl Fn()) {
+    let mut client = primary.connect();
+    let value = "v".repeat(VALUE_BYTES as usize);
     for first in (0..KEYS).step_by(50) {
         let keys: Vec<String> = (first..first + 50).map(|number| format!("key:{number}")).collect();
         let mut commands: Vec<_> =
@@ -43,6 +49,7 @@ fn fill(primary: &Node) {
             commands.push(vec!["EXEC"]);
         }
         assert!(!client.pipeline(&commands).iter().any(Reply::is_error));
+        after_batch();
     }
 }
 
@@ -66,7 +73,8 @@ fn a_replica_evicts_while_it_applies_the_stream() {
         let primary = Server::Ours(1).node();
         let replica = linked(evicting(workers, "volatile-lru"), &primary);
         let limit = limit(&replica);
-        fill(&primary);
+        // A replica that the scheduler has delayed would get megabytes at once, in its buffers.
+        fill_in_batches(&primary, || wait_until_caught_up(&primary, &replica));
         run_all(&mut primary.connect(), &["SET last write"]);
         wait_until_caught_up(&primary, &replica);
         assert_eq!(replica.connect().run("GET last"), Reply::bulk("write"));
