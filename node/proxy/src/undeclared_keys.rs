@@ -33,12 +33,10 @@ pub fn uses_only_declared_keys(source: &[u8]) -> bool {
         let after_function = match &tokens[at..] {
             [b".", b"call" | b"pcall", rest @ ..] => rest,
             [name, rest @ ..] if aliases.contains(name) => rest,
-            [b"redis" | b"server", b"[", ..]
-            | [b"insert", b"(", b"KEYS", ..]
-            | [b"local", b"KEYS", ..] => return false,
-            rest if matches!(after_key(rest), Some([b"=", next, ..]) if *next != b"=") => {
+            [b"redis" | b"server", b"[", ..] | [b"_G" | b"getfenv" | b"loadstring", ..] => {
                 return false;
             }
+            [b"KEYS", ..] if !only_reads_keys(&tokens, at) => return false,
             _ => continue,
         };
         match arguments_of(after_function) {
@@ -66,6 +64,38 @@ pub fn uses_only_declared_keys(source: &[u8]) -> bool {
         });
         is_declared
     })
+}
+
+/// Whether the token `KEYS` at `at` is used in a way that cannot change or replace that table. An
+/// alias or a parameter of that name could put any key there.
+fn only_reads_keys(tokens: &[Token], at: usize) -> bool {
+    let (before, rest) = tokens.split_at(at);
+    match (before, rest) {
+        (_, [_, b"[", ..]) => !starts_assignment(rest),
+        ([.., b"#"], _) => true,
+        ([.., function @ (b"ipairs" | b"pairs" | b"unpack" | b"getn"), b"("], _) => {
+            is_only_called(tokens, function)
+        }
+        _ => false,
+    }
+}
+
+/// Whether `tokens` start with the targets of an assignment, as in `a[1], b = …`.
+fn starts_assignment(mut tokens: &[Token]) -> bool {
+    loop {
+        match &tokens[term_len(tokens)..] {
+            [b",", others @ ..] => tokens = others,
+            [b"=", next, ..] => return *next != b"=",
+            _ => return false,
+        }
+    }
+}
+
+/// Whether the script only calls the global `function`, and so cannot have redefined it.
+fn is_only_called(tokens: &[Token], function: Token) -> bool {
+    let is_other_use =
+        |three: &[Token]| three[1] == function && (three[0] == b"function" || three[2] != b"(");
+    !tokens.windows(3).any(is_other_use)
 }
 
 /// Returns `None` for a source with long strings or long comments, which could hide or fake code.
@@ -241,6 +271,8 @@ mod tests {
             "for i, key in ipairs(KEYS) do redis.call('GET', key) end \
              for _, key in pairs(KEYS) do redis.call('DEL', key) end",
             "redis.call('HSET', KEYS[1], unpack(ARGV))",
+            "local a, b = KEYS[1], KEYS[2] local n = 1 redis.call('RENAME', a, b)",
+            "if KEYS[1] == KEYS[2] then return {KEYS[1], #KEYS} end",
             "local rcall = redis.call return rcall('GET', KEYS[1])",
         ] {
             assert!(uses_only_declared_keys(source.as_bytes()), "{source}");
@@ -270,6 +302,13 @@ mod tests {
             "redis.call('HSET', unpack(ARGV))",
             "redis.call('SORT_RO', KEYS[1], unpack(ARGV))",
             "local run = redis.call pcall(run, 'GET', ARGV[1])",
+            "local keys = KEYS keys[1] = ARGV[1] redis.call('GET', KEYS[1])",
+            "table.insert(KEYS, ARGV[1]) redis.call('GET', KEYS[2])",
+            "local function get(KEYS) redis.call('GET', KEYS[1]) end get(ARGV)",
+            "local n KEYS[1], n = ARGV[1], 1 redis.call('GET', KEYS[1])",
+            "KEYS[tonumber(ARGV[2])] = ARGV[1] redis.call('GET', KEYS[1])",
+            "local function unpack() return ARGV[1] end redis.call('GET', unpack(KEYS))",
+            "local ipairs = f for _, key in ipairs(KEYS) do redis.call('GET', key) end",
             "local run = redis.call local other = run other('GET', ARGV[1])",
         ] {
             assert!(!uses_only_declared_keys(source.as_bytes()), "{source}");
