@@ -142,3 +142,20 @@ fn a_resumed_import_leaves_no_partly_copied_key() {
         assert_same_contents(&source, &target);
     }
 }
+
+/// Regression: a partly copied key is named if it may be on a target that has restarted.
+#[test]
+fn a_partly_copied_key_on_a_restarted_target_is_named() {
+    let source = [Server::Redis.node()];
+    let mut target = OURS.node();
+    write_lines(&source, ["SET small 1", "SETRANGE large 30000000 x"].map(String::from));
+    let directory = CheckDirectory::new();
+    let line = format!("{} --merge", import(&source[0], &target));
+    let mut tool = spawn_in(&directory, &format!("{line} --bandwidth 1"));
+    await_keys(&target, 2);
+    tool.signal(libc::SIGKILL);
+    tool.wait();
+    source[0].connect().run("DEL large");
+    restart_empty(&mut target);
+    run_in(&directory, &line).is(0, &["large", "was partly copied"]);
+}

@@ -7,10 +7,13 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use ringfort_client::terminal::quoted;
+
 use super::copier::{Key, by_database};
 use super::state::State;
 use crate::deployment::{Batch, Deployment};
 use crate::error::Result;
+use crate::progress::note;
 use crate::target;
 
 #[derive(Default)]
@@ -29,9 +32,16 @@ impl Fragments {
         &self.keys
     }
 
-    /// Forgets the keys, because another target may have keys of its own with these names.
+    /// Forgets the keys, because another target may have keys of its own with these names. It may
+    /// also be the same one after a restart, so the user must know of them.
     pub fn forget(&mut self) {
-        self.keys.clear();
+        for (database, key) in std::mem::take(&mut self.keys) {
+            note(format!(
+                "Warning: the key {} of database {database} was partly copied, and the target may \
+                 have restarted since. If the source has deleted that key, delete it on the target",
+                quoted(&key)
+            ));
+        }
     }
 
     /// Replaces the list with `keys`, which are in the source's `database`.
