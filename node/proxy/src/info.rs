@@ -174,7 +174,13 @@ async fn describe(client: &Client, args: &OwnedArgs, backends: Option<&[BackendI
         ),
         "stats" => {
             stats(&parts, text);
-            let names = ["expired_keys", "evicted_keys", "keyspace_hits", "keyspace_misses"];
+            let names = [
+                "expired_keys",
+                "expired_subkeys",
+                "evicted_keys",
+                "keyspace_hits",
+                "keyspace_misses",
+            ];
             for name in names.into_iter().filter(|_| backends.is_some()) {
                 info::write_field(text, name, &total(all, name));
             }
@@ -182,8 +188,12 @@ async fn describe(client: &Client, args: &OwnedArgs, backends: Option<&[BackendI
         "cluster" => fields!(text, "cluster_enabled": 0),
         "cpu" => info::write_cpu(text),
         "keyspace" => {
-            for (database, [keys, expires]) in key_counts(all) {
-                let _ = write!(text, "db{database}:keys={keys},expires={expires},avg_ttl=0\r\n");
+            for (database, KeyCounts { keys, expires, subexpiry }) in key_counts(all) {
+                let _ = write!(text, "db{database}:keys={keys},expires={expires},avg_ttl=0");
+                if subexpiry > 0 {
+                    let _ = write!(text, ",subexpiry={subexpiry}");
+                }
+                text.push_str("\r\n");
             }
         }
         // Clients that look for a replica find none.
@@ -192,9 +202,18 @@ async fn describe(client: &Client, args: &OwnedArgs, backends: Option<&[BackendI
     })
 }
 
-/// Returns the number of keys and the number of keys with a TTL, in each database that has any.
-fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
-    let mut databases: BTreeMap<u32, [u64; 2]> = BTreeMap::new();
+#[derive(Default)]
+struct KeyCounts {
+    keys: u64,
+    /// The keys with a TTL.
+    expires: u64,
+    /// The hashes in which a field has a TTL.
+    subexpiry: u64,
+}
+
+/// Sums the backends' counts, for each database that has keys.
+fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, KeyCounts> {
+    let mut databases: BTreeMap<u32, KeyCounts> = BTreeMap::new();
     for BackendInfo { text, keys: of_clients } in backends {
         for (number, counts) in
             text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'))
@@ -204,11 +223,13 @@ fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
             let Ok(number) = number.parse() else { continue };
             let Some(keys) = count("keys=") else { continue };
             let sums = databases.entry(number).or_default();
-            sums[0] += of_clients.filter(|_| number == 0).unwrap_or(keys);
-            sums[1] += count("expires=").unwrap_or(0);
+            sums.keys += of_clients.filter(|_| number == 0).unwrap_or(keys);
+            sums.expires += count("expires=").unwrap_or(0);
+            let subexpiry = count("subexpiry=").or_else(|| count("keys_with_volatile_items="));
+            sums.subexpiry += subexpiry.unwrap_or(0);
         }
     }
-    databases.retain(|_, [keys, _]| *keys > 0);
+    databases.retain(|_, counts| counts.keys > 0);
     databases
 }
 

@@ -98,6 +98,21 @@ fn scan_finds_all_keys_of_groups_across_failovers_and_moves() {
     check_scan(&proxies, KEYS / 2, || groups.fail_over(&proxies[0]));
 }
 
+/// Regression: dashboards that read a proxy see the hash fields that have a TTL or have expired.
+#[test]
+fn info_sums_the_counts_of_field_ttls() {
+    let node = OURS.node();
+    let proxy = proxy_for_groups(&[&node], &[]);
+    let mut client = proxy.connect();
+    assert_eq!(client.run("HSETEX lasting EX 1000 FIELDS 1 f v"), Reply::Integer(1));
+    assert_eq!(client.run("HSETEX brief PX 50 FIELDS 1 f v"), Reply::Integer(1));
+    eventually("the proxy shows both counts", || {
+        let info = client.run("INFO").text();
+        let has_counts = info.contains(",subexpiry=1\r") && info.contains("expired_subkeys:1\r");
+        has_counts.then_some(())
+    });
+}
+
 #[test]
 fn one_group_takes_commands_on_any_keys() {
     let node = Server::Redis.node();
