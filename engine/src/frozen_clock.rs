@@ -18,10 +18,7 @@ use crate::worker::Worker;
 /// So the clock runs again for one that has asked this often.
 const FROZEN_READINGS_MAX: u8 = 100;
 
-/// The time that TIME returns in one transaction or script.
-///
-/// It lies in the millisecond from which the unit's TTLs count. The microseconds come from the first
-/// call, because scripts use them to tell requests apart.
+/// The time that TIME returns in one transaction or script: that of its first call.
 #[derive(Default)]
 pub(crate) struct FrozenTime {
     wall_us: Option<i64>,
@@ -29,15 +26,14 @@ pub(crate) struct FrozenTime {
 }
 
 impl FrozenTime {
-    /// Writes the reply to TIME, in a unit whose clock for key expiry shows `now_ms`.
-    pub fn reply(&mut self, reply: &mut Reply, now_ms: i64) {
-        if self.readings == FROZEN_READINGS_MAX {
-            return write_time(reply, wall_clock_us());
+    /// Writes the reply to TIME.
+    pub fn reply(&mut self, reply: &mut Reply) {
+        if self.readings < FROZEN_READINGS_MAX {
+            self.readings += 1;
+        } else {
+            self.wall_us = None;
         }
-        self.readings += 1;
-        let first_us = now_ms * 1000;
-        let read = || wall_clock_us().clamp(first_us, first_us + 999);
-        write_time(reply, *self.wall_us.get_or_insert_with(read));
+        write_time(reply, *self.wall_us.get_or_insert_with(wall_clock_us));
     }
 }
 

@@ -497,7 +497,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 }
             }
             Handler::Session(SessionCommand::Time) => {
-                progress.time.reply(&mut Reply::new(reply, protocol), context.now);
+                progress.time.reply(&mut Reply::new(reply, protocol));
             }
             Handler::Node(_) if command.spec.needs == Needs::Channel => {
                 progress.done = progress.done.max(Progress::Unrepeatable);

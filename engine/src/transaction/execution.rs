@@ -434,7 +434,7 @@ impl Execution {
             // skipped.
             Handler::Session(SessionCommand::Replconf) if index == ConnectionId::NONE => true,
             Handler::Session(SessionCommand::Time) => {
-                self.time.reply(&mut connection.reply(), context.now);
+                self.time.reply(&mut connection.reply());
                 worker.count_command(&command, context.client, false);
                 true
             }

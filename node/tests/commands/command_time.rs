@@ -89,26 +89,6 @@ fn the_time_command_does_not_advance_in_a_transaction_or_script() {
     }
 }
 
-/// Regression: as in Redis, a TTL counts from the time that TIME returns, however late that is called.
-#[test]
-fn the_time_command_agrees_with_ttls_in_a_transaction_or_script() {
-    let set = format!("SET key v PX {TTL_MS}");
-    let script = format!(
-        "redis.call('SORT', 'list', 'LIMIT', 0, 1) redis.call('SET', 'key', 'v', 'PX', {TTL_MS})
-        return redis.call('TIME')"
-    );
-    for workers in [1, 4] {
-        let node = Node::ringfort(workers);
-        let mut client = with_long_list(&node);
-        let time = client.call(&["EVAL", &script, "0"]);
-        assert_eq!(client.run("PEXPIRETIME key").integer() - milliseconds(&time), TTL_MS);
-
-        let replies = pipeline(&mut client, &["MULTI", SLOW, &set, "TIME", "EXEC"]);
-        let time = &replies[4].members()[2];
-        assert_eq!(client.run("PEXPIRETIME key").integer() - milliseconds(time), TTL_MS);
-    }
-}
-
 #[test]
 fn a_script_that_waits_for_the_time_command_to_advance_ends() {
     const SCRIPT: &str = "local first, calls = redis.call('TIME')[2], 1
@@ -116,4 +96,21 @@ fn a_script_that_waits_for_the_time_command_to_advance_ends() {
         return calls";
     let node = Node::ringfort(1);
     assert!(node.connect().call(&["EVAL", SCRIPT, "0"]).integer() > 100);
+}
+
+/// Regression: rate limiters need TIME not to go back between scripts that use the same key.
+#[test]
+fn the_time_command_follows_the_order_of_scripts_on_a_key() {
+    const SCRIPT: &str = "local time = redis.call('TIME')
+        return redis.call('RPUSH', KEYS[1], string.format('%d%06d', time[1], time[2]))";
+    let node = Node::ringfort(4);
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            let mut client = node.connect();
+            scope.spawn(move || client.pipeline(&vec![vec!["EVAL", SCRIPT, "1", "times"]; 1000]));
+        }
+    });
+    let times = node.connect().run("LRANGE times 0 -1").texts();
+    assert_eq!(times.len(), 8000);
+    assert!(times.is_sorted());
 }

@@ -2,9 +2,6 @@
 
 use ringfort_net::Ticks;
 
-/// The greatest age of the cached wall-clock time at the start of a command.
-const AGE_NS_MAX: u32 = 250_000;
-
 /// A worker's cached readings of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
@@ -49,16 +46,15 @@ impl Clock {
         self.now
     }
 
-    /// Reads both clocks at `ticks`. Returns when those readings reach their greatest age.
+    /// Reads both clocks at `ticks`. Returns when the wall clock is to be read again.
     #[inline]
     pub(crate) fn tick(&mut self, ticks: Ticks) -> Ticks {
         self.read_wall_clock(ticks);
         self.now.mono_us = ringfort_net::clock::monotonic_us();
-        ticks.plus_ns(AGE_NS_MAX)
+        self.wall_clock_due
     }
 
-    /// Updates the cached wall-clock time, `now.wall_ms`, if it is more than 250 microseconds old
-    /// or its millisecond has ended.
+    /// Updates the cached wall-clock time, `now.wall_ms`, if it is more than 250 microseconds old.
     /// Call this after work that can take long and can precede a command; timing a command already
     /// does it.
     #[inline]
@@ -76,12 +72,9 @@ impl Clock {
     #[cold]
     #[inline]
     fn read_wall_clock(&mut self, now: Ticks) {
-        let wall_us = ringfort_net::clock::wall_clock_us();
-        self.now.wall_ms = wall_us / 1000;
-        // TIME in a script stays within the cached millisecond. If that outlasted its end, several
-        // scripts in a row would get its last microsecond.
-        let remaining_ns = (1000 - wall_us % 1000) as u32 * 1000;
-        self.wall_clock_due = now.plus_ns(remaining_ns.min(AGE_NS_MAX));
+        const AGE_NS_MAX: u32 = 250_000;
+        self.now.wall_ms = ringfort_net::clock::wall_clock_ms();
+        self.wall_clock_due = now.plus_ns(AGE_NS_MAX);
     }
 
     /// Stores the current time as the start of the next command's measured duration, and refreshes
