@@ -3,19 +3,28 @@
 //! It reads a whole segment, looks up the key of each record, and appends the record again if the
 //! key still refers to it. The segment's place is free once nothing else refers to it.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::future::{Either, select};
 use ringfort_resp::slot::slot_of;
 use ringfort_server::Scheduler;
-use ringfort_server::tasks::{Steps, next_iteration, task_on_worker};
+use ringfort_server::tasks::{Steps, next_iteration, sleep_ms, task_on_worker};
+use ringfort_store::number_set::NumberSet;
 use ringfort_tier::{ExtentId, RecordContent, Records, Tier};
 
+use crate::conflicts::Requester;
+use crate::locks::lock_for;
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
-/// After this many attempts to lock a record's stripe, the record stays for a later collection. A
-/// script may hold the stripe for minutes.
+/// A script may hold a key for minutes. So after this many attempts to lock a record's key, the
+/// record stays for a later collection.
 const LOCK_ATTEMPTS_MAX: usize = 4;
+
+/// How long the collector queues for a stripe that is locked as a whole. Writers may be waiting for
+/// the collector, so it must not wait for a long script.
+const STRIPE_WAIT_MS: u64 = 500;
 
 impl<N: Node> Worker<N> {
     /// Starts the collector if the tier needs it. See [`Tier::wants_collection`].
@@ -28,16 +37,24 @@ impl<N: Node> Worker<N> {
 
     /// Appends a record again if its key refers to it. Returns `false` if the key is locked.
     fn relocate(&mut self, id: ExtentId, content: &RecordContent, tier: &Tier) -> bool {
-        let stripe = slot_of(content.key).stripe();
-        // The key may be in any database, after SWAPDB.
         let keys = || std::iter::once(content.key);
-        let Some(mut worker) = self.lock_keys(&[stripe].into_iter().collect(), keys) else {
-            return false;
-        };
-        let key = worker.keyspace().hasher.key(content.key);
-        let mut databases = worker.keyspace_mut().databases.iter_mut();
-        databases.any(|database| database.relocate(&key, id, content, tier));
+        let Some(mut worker) = self.lock_keys(&stripe_of(content), keys) else { return false };
+        worker.relocate_locked(id, content, tier);
         true
+    }
+
+    fn relocate_locked(&mut self, id: ExtentId, content: &RecordContent, tier: &Tier) {
+        let key = self.keyspace().hasher.key(content.key);
+        // The key may be in any database, after SWAPDB.
+        let mut databases = self.keyspace_mut().databases.iter_mut();
+        databases.any(|database| database.relocate(&key, id, content, tier));
+    }
+
+    /// Whether it is worth queueing for the stripe of a record that could not be relocated. That
+    /// would only delay the stripe's other keys if a unit has locked just this one. A load holds
+    /// all stripes until its end.
+    fn should_queue_for(&mut self, content: &RecordContent) -> bool {
+        !N::is_data_partial(self) && self.lock_keys(&stripe_of(content), std::iter::empty).is_none()
     }
 
     /// Like [`Worker::relocate`], for the databases that this worker fills for a load or an import.
@@ -75,15 +92,49 @@ async fn collect<N: Node>(worker: WorkerHandle<N>) {
 
 async fn relocate_all<N: Node>(worker: &WorkerHandle<N>, records: &mut Records, tier: &Tier) {
     let mut steps = Steps::begin();
+    let mut may_queue = true;
     while let Some((id, content)) = records.next_record() {
-        for _ in 0..LOCK_ATTEMPTS_MAX {
-            if worker.borrow_mut().relocate(id, &content, tier) {
-                break;
-            }
-            next_iteration().await;
+        let is_done = try_to_relocate(worker, id, &content, tier).await;
+        if !is_done && may_queue && worker.borrow_mut().should_queue_for(&content) {
+            may_queue = queue_to_relocate(worker, id, &content, tier).await;
         }
         steps.next().await;
     }
+}
+
+/// Returns `false` if the record's key has stayed locked.
+async fn try_to_relocate<N: Node>(
+    worker: &WorkerHandle<N>,
+    id: ExtentId,
+    content: &RecordContent<'_>,
+    tier: &Tier,
+) -> bool {
+    for _ in 0..LOCK_ATTEMPTS_MAX {
+        if worker.borrow_mut().relocate(id, content, tier) {
+            return true;
+        }
+        next_iteration().await;
+    }
+    false
+}
+
+/// Scripts that each lock all keys can follow each other without a gap, and the tier would fill with
+/// garbage. So this takes its place in their queue. Returns `false` if the wait has timed out.
+async fn queue_to_relocate<N: Node>(
+    worker: &WorkerHandle<N>,
+    id: ExtentId,
+    content: &RecordContent<'_>,
+    tier: &Tier,
+) -> bool {
+    let lock = pin!(lock_for(worker, stripe_of(content), Requester::Maintenance));
+    let timeout = pin!(sleep_ms(worker, STRIPE_WAIT_MS));
+    let Either::Left((locked, _)) = select(lock, timeout).await else { return false };
+    locked.use_once(worker, |worker| worker.relocate_locked(id, content, tier));
+    true
+}
+
+fn stripe_of(content: &RecordContent) -> NumberSet {
+    NumberSet::of(slot_of(content.key).stripe())
 }
 
 /// Only its own worker can reach a staged database, so each one looks at the records.

@@ -240,6 +240,29 @@ fn scripts_that_change_undeclared_keys_wait_for_demotion() {
     }
 }
 
+/// Regression: such scripts must not keep the collector out either, or garbage fills the tier and
+/// writes fail.
+#[test]
+fn scripts_that_change_undeclared_keys_leave_room_in_the_tier() {
+    const CLIENTS: u64 = 16;
+    const VALUES: u64 = 800;
+    let node = limited(2).option("--tier-size", "64mb").node();
+    fill(&node, VALUES, 50_000);
+    let change = |mut client: Client, first: u64| {
+        for step in 0..300 {
+            let key = format!("key:{}", (first + step * CLIENTS) * 331 % VALUES);
+            let script = "return redis.call('SETRANGE', ARGV[1], 0, 'x')";
+            assert_eq!(client.call(&["EVAL", script, "0", &key]), Reply::Integer(50_000));
+        }
+    };
+    std::thread::scope(|scope| {
+        for first in 0..CLIENTS {
+            let client = node.connect();
+            scope.spawn(move || change(client, first));
+        }
+    });
+}
+
 /// Regression: the large reads of transactions take turns, so their memory does not add up.
 #[test]
 fn transactions_take_turns_to_read_their_values() {
