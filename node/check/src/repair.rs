@@ -150,6 +150,13 @@ fn mark_truncated(path: &Path) -> io::Result<()> {
         "The AOF of this synchronous member is marked as incomplete. The node does not vote until \
          it has caught up with a primary, or you run QUORUM FORCE.",
     );
+    // The node takes its offset from the last checkpoint, and the truncation may have left none.
+    say(
+        "Its master_repl_offset can be too low, even 0. To choose a node for QUORUM FORCE, use the \
+         last '#OFFSET:' line in its incremental files instead, and note it before you start the \
+         node. If none is left, take the first one in the removed bytes, which also counts any \
+         removed writes before it.",
+    );
     Ok(())
 }
 
