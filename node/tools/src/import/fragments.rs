@@ -32,16 +32,10 @@ impl Fragments {
         &self.keys
     }
 
-    /// Forgets the keys, because another target may have keys of its own with these names. It may
-    /// also be the same one after a restart, so the user must know of them.
+    /// Forgets the keys, because another target may have keys of its own with these names.
     pub fn forget(&mut self) {
-        for (database, key) in std::mem::take(&mut self.keys) {
-            note(format!(
-                "Warning: the key {} of database {database} was partly copied, and the target may \
-                 have restarted since. If the source has deleted that key, delete it on the target",
-                quoted(&key)
-            ));
-        }
+        warn_of_abandoned(&self.keys);
+        self.keys.clear();
     }
 
     /// Replaces the list with `keys`, which are in the source's `database`.
@@ -72,5 +66,17 @@ impl Fragments {
         }
         self.keys.clear();
         Ok(())
+    }
+}
+
+/// Names fragments that the import leaves alone because it does not recognize the target. That may
+/// be the same one after a restart, and still have them.
+pub fn warn_of_abandoned(fragments: &BTreeSet<Key>) {
+    for (database, key) in fragments {
+        note(format!(
+            "Warning: the key {} of database {database} was partly copied, and may still be on the \
+             target. If the source has deleted that key, delete it there too",
+            quoted(key)
+        ));
     }
 }

@@ -189,6 +189,7 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
                  flushed since {} was written",
                 arguments.state.display()
             ));
+            fragments::warn_of_abandoned(&state.fragments);
             saved = None;
         }
         if saved.is_none() && !arguments.merge && !arguments.mirror {
