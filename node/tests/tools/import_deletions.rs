@@ -8,7 +8,7 @@ use super::support::*;
 use crate::common::check::CheckDirectory;
 use crate::common::cluster::OURS;
 use crate::common::replication::{Server, replica_of};
-use crate::common::{Node, Start};
+use crate::common::{Node, Reply, Start, eventually};
 
 const STATE_FILE: &str = "ringfort-import.json";
 
@@ -152,7 +152,10 @@ fn a_partly_copied_key_on_a_restarted_target_is_named() {
     let directory = CheckDirectory::new();
     let line = format!("{} --merge", import(&source[0], &target));
     let mut tool = spawn_in(&directory, &format!("{line} --bandwidth 1"));
-    await_keys(&target, 2);
+    // Counting keys would also count the probes that `--merge` writes first.
+    eventually("the large key is partly copied", || {
+        (target.connect().run("EXISTS large") == Reply::Integer(1)).then_some(())
+    });
     tool.signal(libc::SIGKILL);
     tool.wait();
     source[0].connect().run("DEL large");
