@@ -198,8 +198,12 @@ impl FullNode {
     fn check_reads(&mut self, commands: &[Known], random: &mut Random) {
         self.fill();
         let mut succeeded = 0;
-        // The last write may be followed by evictions on its worker, which INFO waits for.
-        let evicted = number(&self.node, "evicted_keys");
+        // With a tier, the evictions for the last writes wait until a pass of demotion has ended.
+        let evicted = eventually("the evictions for the writes have ended", || {
+            let before = number(&self.node, "evicted_keys");
+            self.run_on_all(&commands[0], false, &mut Random::new(1));
+            (number(&self.node, "evicted_keys") == before).then_some(before)
+        });
         for command in commands {
             succeeded += self.run_on_all(command, false, random);
             assert_eq!(number(&self.node, "evicted_keys"), evicted, "{}", command.name());
