@@ -77,8 +77,9 @@ impl<N: Node> Service for Worker<N> {
         let spec = command.spec;
         let only_reads =
             matches!(spec.handler, Handler::Keys(_)) && !spec.flags.contains(Flags::WRITE);
+        // A second copy of `run_or_wait` would keep the compiler from inlining its callees.
         self.sparing_expired(only_reads, |worker| {
-            worker.run_or_wait(index, connection, command, prepared)
+            worker.route(index, connection, command, prepared)
         })
     }
 
