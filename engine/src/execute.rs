@@ -4,7 +4,7 @@ use ringfort_commands::cost;
 use ringfort_commands::handlers::context::{Cx, Wait};
 use ringfort_commands::job::Job;
 use ringfort_commands::omission;
-use ringfort_commands::table::{Command, Flags};
+use ringfort_commands::table::Command;
 use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
@@ -17,6 +17,7 @@ use ringfort_store::Key;
 
 use crate::admission::Admitted;
 use crate::cold::{LoadedValues, ReadSet};
+use crate::frozen_clock;
 use crate::node::Node;
 use crate::scripts::Reports;
 use crate::worker::{Connection, Worker};
@@ -128,7 +129,7 @@ impl<N: Node> Worker<N> {
         out: &mut Vec<u8>,
         mut reports: Option<&mut Reports>,
     ) -> Attempted {
-        let only_reads = !admitted.command.spec.flags.contains(Flags::WRITE);
+        let only_reads = frozen_clock::only_reads(admitted.command.spec);
         let attempt = |worker: &mut Self| worker.attempt(admitted, out, reports.as_deref_mut());
         match self.sparing_expired(only_reads, attempt) {
             Attempted::Blocked(wait) => {

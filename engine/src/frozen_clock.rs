@@ -3,12 +3,12 @@
 //! A suspended script that cannot restart may still read any key that was alive when it began, while
 //! other clients already see that key as expired. Their reads must then hide the key without deleting
 //! it. Their writes still delete it, because replicas would otherwise apply them to its old value.
-//! PFCOUNT counts as a read: while it hides keys, it neither stores its estimate nor is propagated.
 
+use ringfort_commands::table::{Flags, Handler, Spec};
 use ringfort_net::clock::wall_clock_us;
 use ringfort_resp::Reply;
 use ringfort_server::commands::write_time;
-use ringfort_server::holds::{Actions, Cause};
+use ringfort_server::holds::Cause;
 
 use crate::key_access::KeyAccess;
 use crate::node::Node;
@@ -37,19 +37,24 @@ impl FrozenTime {
     }
 }
 
+/// Returns whether a command only reads its keys. PFCOUNT counts as a read: it is propagated only if
+/// it has stored its estimate in its single key, which has then not expired.
+#[inline(always)]
+pub(crate) fn only_reads(spec: &Spec) -> bool {
+    matches!(spec.handler, Handler::Keys(_)) && !spec.flags.contains(Flags::WRITE)
+}
+
 impl<N: Node> Worker<N> {
     /// Runs `work`. If it `only_reads`, it deletes no expired key that a script may still need.
     #[inline(always)]
     pub fn sparing_expired<T>(&mut self, only_reads: bool, work: impl FnOnce(&mut Self) -> T) -> T {
         let spares = only_reads && self.shared().restrictions.has(Cause::FrozenClock);
         if spares {
-            self.keyspace_mut().settings.writes_held = true;
+            self.keyspace_mut().settings.spares_expired = true;
         }
         let result = work(self);
         if spares {
-            // A private key space never deletes its expired keys.
-            let is_held = self.keyspace().is_private || self.holds().forbid(Actions::EXPIRY);
-            self.keyspace_mut().settings.writes_held = is_held;
+            self.keyspace_mut().settings.spares_expired = false;
         }
         result
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use ringfort_commands::table::{Command, Flags, Handler, SessionCommand, Spec};
+use ringfort_commands::table::{Command, Handler, SessionCommand, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::tracking::Tracking;
 use ringfort_resp::Batch;
@@ -15,6 +15,7 @@ use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, Peers, Server, Service, ServiceEvent, Wait};
 use ringfort_store::{epoch, garbage};
 
+use crate::frozen_clock;
 use crate::key_access::KeyAccess;
 use crate::node::Node;
 use crate::prepare::Prepared;
@@ -74,9 +75,7 @@ impl<N: Node> Service for Worker<N> {
         command: &Command,
         prepared: &Prepared,
     ) -> Flow {
-        let spec = command.spec;
-        let only_reads =
-            matches!(spec.handler, Handler::Keys(_)) && !spec.flags.contains(Flags::WRITE);
+        let only_reads = frozen_clock::only_reads(command.spec);
         // A second copy of `run_or_wait` would keep the compiler from inlining its callees.
         self.sparing_expired(only_reads, |worker| {
             worker.route(index, connection, command, prepared)

@@ -228,8 +228,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns the location of a key's entry for reading, or `None` if the key is missing or
-    /// expired. An expired key is deleted, except on a replica, while writes are paused and in
-    /// import mode.
+    /// expired. An expired key is deleted, unless the settings say to keep it.
     #[inline]
     fn find_to_read(&mut self, key: &Key) -> Option<EntryLocation> {
         self.find(key, self.keyspace.settings.keeps_expired())

@@ -76,6 +76,8 @@ pub struct KeyspaceSettings {
     pub has_replica_without_field_ttls: bool,
     /// Writes are paused (CLIENT PAUSE), so expired keys are hidden but not deleted.
     pub writes_held: bool,
+    /// The running command only reads, and a suspended script may still need the expired keys.
+    pub spares_expired: bool,
     /// `import-mode`: a tool is importing data, so keys are neither evicted nor deleted on expiry.
     pub import_mode: bool,
     pub active_expire: bool,
@@ -107,10 +109,10 @@ impl KeyspaceSettings {
     }
 
     /// Whether reads only hide expired keys instead of deleting them: on a replica, while writes
-    /// are paused, and in import mode.
+    /// are paused, for a suspended script, and in import mode.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
-        self.is_replica || self.writes_held || self.import_mode
+        self.is_replica || self.writes_held || self.spares_expired || self.import_mode
     }
 
     /// Returns the size at which a reply to a client of this class is truncated.
@@ -144,6 +146,7 @@ impl Default for KeyspaceSettings {
             filter_defaults: FilterDefaults::STANDARD,
             has_replica_without_field_ttls: false,
             writes_held: false,
+            spares_expired: false,
             import_mode: false,
             active_expire: true,
             lazyfree_lazy_expire: false,

@@ -201,6 +201,10 @@ fn reads_leave_expired_keys_to_a_script_that_cannot_restart() {
         assert!(client.call(&["EVAL", "return redis.call('GET', 'lease')", "0"]).is_nothing());
         assert_eq!(client.run("PFCOUNT lease"), Reply::Integer(0));
         assert_eq!(exec(&mut client, &["PFCOUNT lease"]).members()[0], Reply::Integer(0));
+        // PFCOUNT still stores its estimate, which is in bytes 8 to 15.
+        run_all(&mut client, &["PFADD visitors a", "PFCOUNT visitors"]);
+        assert_eq!(client.run("BITFIELD_RO visitors GET u8 #8").members()[0], Reply::Integer(1));
+        assert_eq!(client.run("DEL visitors"), Reply::Integer(1));
         assert_eq!(client.run("SUNIONSTORE copy source"), Reply::Integer(0));
 
         config_set(&node, "maxmemory-policy", "volatile-lfu");
