@@ -51,8 +51,10 @@ mod addresses;
 mod admin;
 mod awaited_keys;
 mod claims;
+mod config;
 mod confirmation;
 mod copy;
+mod data_facts;
 mod draining;
 mod election;
 mod failure;
@@ -78,8 +80,10 @@ use std::collections::{BTreeMap, VecDeque};
 pub use action::{Action, Level};
 pub use admin::{KeyspaceInfo, Reply};
 use awaited_keys::InheritedImports;
+pub use config::Config;
 use confirmation::PendingConfirmation;
 pub use confirmation::missed_after_ms;
+pub use data_facts::DataFacts;
 use election::{Ballot, Candidacy};
 use gossip::MembershipEvent;
 pub use health::Service;
@@ -95,11 +99,10 @@ use strays::StrayKeys;
 use voters::FailureReports;
 
 use crate::id::NodeId;
-use crate::ip_or_name::IpOrName;
-use crate::message::{Body, Message, NodeFlags, Ports};
+use crate::message::{Body, Message, NodeFlags};
 use crate::random::Random;
 use crate::slots::SlotSet;
-use crate::state::{Announced, ClusterState, FailReason, Health, Node};
+use crate::state::{ClusterState, FailReason, Health, Node};
 
 /// The interval between periodic checks of the other nodes, unless something is due earlier.
 const TICK_MS: u64 = 100;
@@ -189,82 +192,6 @@ pub struct Machine {
     actions: VecDeque<Action>,
     #[cfg(test)]
     fault: Option<InjectedBug>,
-}
-
-/// The cluster settings, named after their `cluster-…` directives.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
-    pub node_timeout_ms: u64,
-    pub require_full_coverage: bool,
-    pub allow_reads_when_down: bool,
-    /// Limits how stale a replica's data may be for an automatic failover, in node timeouts. 0
-    /// means no limit.
-    pub replica_validity_factor: u64,
-    pub replica_no_failover: bool,
-    pub allow_replica_migration: bool,
-    pub migration_barrier: usize,
-    /// A finished slot migration is dropped from the history once there are this many newer ones.
-    pub moves_remembered: usize,
-    pub manual_failover_timeout_ms: u64,
-    /// `repl-ping-replica-period`, which is added to the allowed age of a replica's data.
-    pub ping_replica_period_ms: u64,
-    /// `cluster-announce-ip`. If unset, the address is learned from inbound links.
-    pub ip: Option<IpOrName>,
-    pub ports: Ports,
-    /// `tls-cluster`: whether the port in CLUSTER MEET is a TLS port. `tls_replication` likewise
-    /// selects the port used for replication.
-    pub tls_bus: bool,
-    pub tls_replication: bool,
-    pub announced: Announced,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Config {
-            node_timeout_ms: 15_000,
-            require_full_coverage: true,
-            allow_reads_when_down: false,
-            replica_validity_factor: 10,
-            replica_no_failover: false,
-            allow_replica_migration: true,
-            migration_barrier: 1,
-            moves_remembered: 1000,
-            manual_failover_timeout_ms: 5000,
-            ping_replica_period_ms: 10_000,
-            ip: None,
-            ports: Ports::default(),
-            tls_bus: false,
-            tls_replication: false,
-            announced: Announced::default(),
-        }
-    }
-}
-
-/// The node's replication offset and sync status, which the data workers report to the cluster
-/// state machine.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DataFacts {
-    /// The replication offset of the data: bytes written as a primary, applied as a replica, or
-    /// loaded from a file after a restart.
-    pub offset: u64,
-    /// When this replica last received data from its primary's stream. `None` if it has received
-    /// none since startup or since it began following that primary.
-    pub in_step_ms: Option<u64>,
-    /// Whether the data is a complete copy of a primary's at some point in time, from a finished
-    /// sync or from a file. It is false while the data is being replaced.
-    pub is_whole: bool,
-    /// In a synchronous shard, a number that changes whenever this node starts or stops leading it.
-    pub period: Option<u64>,
-    /// This replica's synchronous shard has no available primary, and could elect this node.
-    pub needs_primary: bool,
-    /// This replica is not applying its primary's stream, so its promotion would have to wait.
-    pub is_stalled: bool,
-}
-
-impl DataFacts {
-    fn is_synchronous(&self) -> bool {
-        self.period.is_some()
-    }
 }
 
 /// State about another node that is local to this one and is not gossiped or persisted.
