@@ -4,8 +4,8 @@
 //! elements. Instead, [`hold`] takes a copy-on-write clone, which is then written in slices. The
 //! bytes are the same as those from [`value::write`](super::value::write).
 //!
-//! Measured with a million members (`bench/benches/collections.rs`, on the machine of
-//! `perf/results`):
+//! Measured with a million members, on a virtual machine with 2 CPUs (AMD EPYC), by
+//! `cargo bench -p ringfort-bench --bench collections`:
 //!
 //! | step | time |
 //! | --- | --- |
