@@ -265,7 +265,7 @@ impl ClusterState {
         self.nodes.get(self.owners.of(slot)?)
     }
 
-    /// Divides `slots` among their owners. `None` gets those without one.
+    /// Groups `slots` by owner. Unassigned slots are under the key `None`.
     pub fn split_by_owner(&self, slots: &SlotSet) -> BTreeMap<Option<NodeId>, SlotSet> {
         self.owners.split(slots)
     }

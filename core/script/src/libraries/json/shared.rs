@@ -55,7 +55,7 @@ impl CjsonSettings {
         }
     }
 
-    /// Returns what the interpreter has changed since [`CjsonSettings::install`].
+    /// Returns the settings that the script has changed since [`CjsonSettings::install`].
     pub(crate) fn changes(&self, stack: &Stack) -> CjsonChanges {
         let mut changes = Vec::new();
         for (index, installed) in self.0.iter().enumerate() {
