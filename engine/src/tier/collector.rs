@@ -10,6 +10,7 @@ use futures_util::future::{Either, select};
 use ringfort_resp::slot::slot_of;
 use ringfort_server::Scheduler;
 use ringfort_server::tasks::{Steps, next_iteration, sleep_ms, task_on_worker};
+use ringfort_store::Database;
 use ringfort_store::number_set::NumberSet;
 use ringfort_tier::{ExtentId, RecordContent, Records, Tier};
 
@@ -39,15 +40,8 @@ impl<N: Node> Worker<N> {
     fn relocate(&mut self, id: ExtentId, content: &RecordContent, tier: &Tier) -> bool {
         let keys = || std::iter::once(content.key);
         let Some(mut worker) = self.lock_keys(&stripe_of(content), keys) else { return false };
-        worker.relocate_locked(id, content, tier);
+        relocate_in(worker.keyspace_mut().databases.iter_mut(), id, content, tier);
         true
-    }
-
-    fn relocate_locked(&mut self, id: ExtentId, content: &RecordContent, tier: &Tier) {
-        let key = self.keyspace().hasher.key(content.key);
-        // The key may be in any database, after SWAPDB.
-        let mut databases = self.keyspace_mut().databases.iter_mut();
-        databases.any(|database| database.relocate(&key, id, content, tier));
     }
 
     /// Whether it is worth queueing for the stripe of a record that could not be relocated. That
@@ -55,13 +49,6 @@ impl<N: Node> Worker<N> {
     /// all stripes until its end.
     fn should_queue_for(&mut self, content: &RecordContent) -> bool {
         !N::is_data_partial(self) && self.lock_keys(&stripe_of(content), std::iter::empty).is_none()
-    }
-
-    /// Like [`Worker::relocate`], for the databases that this worker fills for a load or an import.
-    fn relocate_staged(&mut self, id: ExtentId, content: &RecordContent, tier: &Tier) {
-        let key = self.keyspace().hasher.key(content.key);
-        let mut databases = self.node_mut().staged_databases();
-        databases.any(|database| database.relocate(&key, id, content, tier));
     }
 }
 
@@ -129,7 +116,9 @@ async fn queue_to_relocate<N: Node>(
     let lock = pin!(lock_for(worker, stripe_of(content), Requester::Maintenance));
     let timeout = pin!(sleep_ms(worker, STRIPE_WAIT_MS));
     let Either::Left((locked, _)) = select(lock, timeout).await else { return false };
-    locked.use_once(worker, |worker| worker.relocate_locked(id, content, tier));
+    locked.use_once(worker, |worker| {
+        relocate_in(worker.keyspace_mut().databases.iter_mut(), id, content, tier);
+    });
     true
 }
 
@@ -144,15 +133,31 @@ async fn relocate_all_staged<N: Node>(worker: &WorkerHandle<N>, records: &Record
         let mut records = records.clone();
         let relocate = async move |worker: WorkerHandle<N>| {
             let shared = Arc::clone(&worker.borrow_mut().own_tier().shared);
+            let tier = shared.tier();
             let has_staged = || worker.borrow_mut().node_mut().staged_databases().next().is_some();
             let mut steps = Steps::begin();
             while has_staged()
                 && let Some((id, content)) = records.next_record()
             {
-                worker.borrow_mut().relocate_staged(id, &content, shared.tier());
+                relocate_in(worker.borrow_mut().node_mut().staged_databases(), id, &content, tier);
                 steps.next().await;
             }
         };
         task_on_worker(worker, id, relocate).await;
     }
+}
+
+/// Appends a record again if its key refers to it. After SWAPDB, the key may be in any of
+/// `databases`. Unless they are staged, the caller must have locked the key.
+fn relocate_in<'a>(
+    databases: impl Iterator<Item = &'a mut Database>,
+    id: ExtentId,
+    content: &RecordContent,
+    tier: &Tier,
+) {
+    let mut databases = databases.peekable();
+    let Some(first) = databases.peek() else { return };
+    // All databases of a node have the same hasher.
+    let key = first.hasher().key(content.key);
+    databases.any(|database| database.relocate(&key, id, content, tier));
 }
