@@ -106,7 +106,8 @@ async fn try_to_relocate<N: Node>(
 }
 
 /// Scripts that each lock all keys can follow each other without a gap, and the tier would fill with
-/// garbage. So this takes its place in their queue. Returns `false` if the wait has timed out.
+/// garbage. So this takes its place in their queue. Unlike the work in [`crate::background`], it
+/// waits at most [`STRIPE_WAIT_MS`], and returns `false` if the wait has timed out.
 async fn queue_to_relocate<N: Node>(
     worker: &WorkerHandle<N>,
     id: ExtentId,
@@ -126,7 +127,11 @@ fn stripe_of(content: &RecordContent) -> NumberSet {
     NumberSet::of(slot_of(content.key).stripe())
 }
 
-/// Only its own worker can reach a staged database, so each one looks at the records.
+/// Relocates the records of the keys that are staged for a load or an import.
+///
+/// Only its own worker can reach a staged database, and one record that stays keeps the whole
+/// segment in use. So this asks every worker. The tier's count of staging workers cannot spare the
+/// requests, because it omits those that have nothing left to demote.
 async fn relocate_all_staged<N: Node>(worker: &WorkerHandle<N>, records: &Records) {
     let workers = worker.borrow().workers();
     for id in 0..workers {
