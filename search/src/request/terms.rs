@@ -21,7 +21,8 @@ use crate::words::{Words, invalid, shown};
 /// The estimated time to collect one word of an included dictionary.
 const INCLUDED_WORD_NS: usize = 100;
 
-/// The estimated time to test one word against a fuzzy pattern.
+/// The estimated time to test a short word against a fuzzy pattern. The time grows with the product
+/// of their lengths, which [`Pattern::matches_within`] charges in addition.
 const FUZZY_MATCH_NS: usize = 300;
 
 /// Returns a row for each term that matches `pattern`, with the number of its visible documents.
@@ -177,8 +178,12 @@ impl Spellcheck {
         }
         for pattern in unknown {
             budget.spend(shares.len(), FUZZY_MATCH_NS)?;
-            let mut similar: Vec<_> =
-                shares.iter().filter(|(word, _)| pattern.matches(word)).collect();
+            let mut similar = Vec::new();
+            for (word, share) in &shares {
+                if pattern.matches_within(word, budget)? {
+                    similar.push((word, share));
+                }
+            }
             similar.cold_sort_by(|(_, share), (_, other_share)| other_share.total_cmp(share));
             if !is_resp3 {
                 reply.array(3);

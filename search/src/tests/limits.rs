@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ringfort_commands::testing::words;
 use ringfort_resp::error::ErrorKind;
 
-use super::{Fixture, unlimited};
+use super::{Fixture, slices, unlimited};
 use crate::budget::{Budget, TIMED_OUT};
+use crate::catalog::Origin;
 use crate::index::CatchUp;
 use crate::indexes::{Blueprint, Indexes};
 
@@ -65,6 +66,24 @@ fn costly_requests_leave_the_worker() {
     ] {
         assert_eq!(kind(&line), Some(ErrorKind::Long), "{line:.40}");
     }
+}
+
+/// Regression: FT.SPELLCHECK must leave the worker for a few long words, as for many short ones.
+#[test]
+fn spellcheck_charges_for_the_length_of_words() {
+    let error_kind = |word_len: usize| {
+        let mut fixture = Fixture::new("SCHEMA t TEXT");
+        let word = "x".repeat(word_len);
+        for number in 0..50 {
+            let command = words(&format!("FT.DICTADD d {word}{number}"));
+            fixture.catalog.change(&slices(&command), &Origin::Trusted).unwrap();
+        }
+        let command = words(&format!("FT.SPELLCHECK i {word} TERMS INCLUDE d"));
+        let result = fixture.try_run(&command, &mut unlimited().with_slice(200_000));
+        result.err().map(|error| error.kind())
+    };
+    assert_eq!(error_kind(5), None);
+    assert_eq!(error_kind(200), Some(ErrorKind::Long));
 }
 
 /// Regression: a short new value can still replace a long document, or have a costly path.
