@@ -74,7 +74,9 @@ impl<N: Node> Worker<N> {
         if excess == 0 {
             self.cron_mut().unevicted_bytes = None;
         }
-        // Indexing follows a write or an eviction later, and its memory is known only then.
+        // Indexes change in the background, so their memory is known only some time after a write.
+        // A node that evicts only for writes would then stay over its limit. So their growth counts
+        // as a write, unless clients and caches explain the excess: a read must not evict keys.
         let index_bytes =
             std::mem::replace(&mut self.cron_mut().checked_index_bytes, ledger.indexes);
         let has_indexed = ledger.indexes > index_bytes && excess > ledger.bytes_of_readers();

@@ -299,8 +299,9 @@ pub struct Keyspace {
     /// Whether the running command's reply goes straight to a connection's output, so that it may
     /// leave long strings in `insertions` instead of copying them.
     pub allows_insertions: bool,
-    /// Whether a JSON write of the primary has computed a float that Redis may have rounded. A
-    /// command cannot log, so the worker's periodic work reports it.
+    /// Whether a JSON write from the primary or the AOF has computed a float that Redis may have
+    /// rounded. Handlers do no I/O, and no client reads that write's reply. So the handler sets
+    /// this flag, and the worker's maintenance clears it and logs the warning.
     pub has_uncertain_float: bool,
     pub insertions: Insertions,
     /// Whether this is the private key space of a long command, whose handler runs a second time, or

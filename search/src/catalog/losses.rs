@@ -1,8 +1,8 @@
-//! Describes what a shard loses when it takes a merged catalog.
+//! Describes the definitions, synonyms and dictionary words that a shard loses in a catalog merge.
 //!
 //! A merge can [replace](super::conflicts) a joining server's definition, or
 //! [discard](super::copies) the changes of a copy. No client has asked for that, so the shard's log
-//! must show it, with what is needed to define the item again.
+//! must show each loss: an index's arguments, an alias's index, or the number of synonyms or words.
 
 use super::merge::{Item, ItemKind};
 use super::{Catalog, Entry};
@@ -29,7 +29,7 @@ impl Catalog {
         let name = item.text();
         match item.kind {
             ItemKind::Index => index_loss(&before.indexes[name], self.indexes.get(name)),
-            // FT.ALIASUPDATE and FT.DICTDEL remove something on purpose.
+            // FT.ALIASUPDATE and FT.DICTDEL discard a target or words on purpose.
             _ if self.has_later_lineage(item, before) => None,
             ItemKind::Alias => {
                 let index = &before.aliases[name];

@@ -316,6 +316,10 @@ pub(super) fn begin_sync(
         update_follower(cx, |follower, _| follower.handle_handshake_error(fault.to_owned()));
         return None;
     };
+    // The other workers publish their counts only periodically, so a node with new keys can seem
+    // empty. That loses no data: the RDB is then parsed next to those keys, and replaces them only
+    // once it is complete. Meanwhile memory holds both, and clients may get LOADING errors. A node
+    // that wrongly seems to have keys only takes the path that is safe for any node.
     let is_empty = cx.counters().iter().all(|worker| worker.keys.load(Relaxed) == 0)
         && cx.keyspace().is_empty();
     let loading_mode = match (cx.config().replication.repl_diskless_load, is_empty) {

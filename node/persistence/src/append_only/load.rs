@@ -73,8 +73,11 @@ pub async fn begin<C: Context>(
 }
 
 /// Servers evaluate some JSON writes differently, so an AOF that does not name its writer may have
-/// loaded with other documents. A refusal would also stop the files that load correctly. Call this
-/// while the statistics still count the replayed commands.
+/// loaded with other documents. A refusal would also stop the files that load correctly.
+///
+/// The command statistics already count the replayed commands on every worker, so the replay needs
+/// no check of its own. Call this before they are reset. A CONFIG RESETSTAT during the load can
+/// suppress the warning, but does not affect the data.
 async fn warn_of_json_writes<C: Context>(cx: &Handle<C>) {
     let has_written_json = |cx: &mut C| {
         let mut totals = CommandTotals::default();
