@@ -14,6 +14,7 @@ use ringfort_routing::groups::Group;
 use super::Proxy;
 use super::answer::each_command;
 use super::routing::{KeyPartition, NodeNumber, RoutingTable};
+use super::scripts::ScriptSafety;
 use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKind};
 
 /// The delay before the proxy retries sending a command to a backend, in microseconds.
@@ -300,6 +301,14 @@ impl Proxy {
                     }
                 }
             }
+            // The proxy's own scripts declare their keys.
+            let is_own = matches!(again.waiting.origin, Origin::Task { .. });
+            let safety = match turn {
+                RouteDecision::Move(from, to) | RouteDecision::SourceOnly(from, to) if !is_own => {
+                    self.script_safety(&again.command, from, to)
+                }
+                _ => ScriptSafety::Safe,
+            };
             match turn {
                 RouteDecision::Apart => self.retry_apart(again),
                 RouteDecision::Send(node) => self.send_to(node, again),
@@ -310,15 +319,10 @@ impl Proxy {
                     let reason = PATTERNS_WHILE_MOVING.to_owned();
                     self.retry_later(PendingRetry { reason, ..again });
                 }
-                // The proxy's own scripts declare their keys.
-                RouteDecision::Move(from, to) | RouteDecision::SourceOnly(from, to)
-                    if !matches!(again.waiting.origin, Origin::Task { .. })
-                        && self.may_miss_undeclared_keys(&again.command, from, to) =>
-                {
-                    if self.lacks_source(&again.command) {
-                        self.fail_waiting(&again.waiting, NO_SCRIPT);
-                        continue;
-                    }
+                _ if safety == ScriptSafety::LacksSource => {
+                    self.fail_waiting(&again.waiting, NO_SCRIPT)
+                }
+                _ if safety == ScriptSafety::MayMissKeys => {
                     let reason = SCRIPT_WHILE_MOVING.to_owned();
                     self.retry_later(PendingRetry { reason, ..again });
                 }

@@ -35,6 +35,16 @@ pub struct Scripts {
     bytes: usize,
 }
 
+/// Whether the scripts of a request can run while their slot is moving.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum ScriptSafety {
+    Safe,
+    /// A script may use undeclared keys, which would be missing at the target.
+    MayMissKeys,
+    /// The request is a single EVALSHA of a script that the proxy does not have, and so cannot check.
+    LacksSource,
+}
+
 fn id_of(body: &[u8]) -> ScriptId {
     hex(&Sha1::digest(body)).as_bytes().try_into().expect("a digest has 20 bytes")
 }
@@ -92,17 +102,20 @@ impl Proxy {
         });
     }
 
-    /// Whether a script among the encoded `commands` may use undeclared keys that are moving from
-    /// one group to the other. Those would be missing at the target.
-    pub(super) fn may_miss_undeclared_keys(&self, commands: &[u8], from: Group, to: Group) -> bool {
+    /// Checks the scripts among the encoded `commands`, whose keys are moving from one group to the
+    /// other.
+    pub(super) fn script_safety(&self, commands: &[u8], from: Group, to: Group) -> ScriptSafety {
         if self.shared.backends.trusts_scripts {
-            return false;
+            return ScriptSafety::Safe;
         }
-        let RoutingTable::Groups(map, _) = &self.places else { return false };
+        let RoutingTable::Groups(map, _) = &self.places else { return ScriptSafety::Safe };
         let now_ms = self.server.now().mono_ms();
         let is_moving = |slot| map.readable_source(slot, now_ms) == Some((from, to));
+        let mut count = 0;
         let mut may_miss = false;
+        let mut lacks_source = false;
         each_command(commands, |command| {
+            count += 1;
             let Handler::Script(which) = command.spec.handler else { return };
             // A script without keys can rely on its backend only if all slots are together.
             if command.keys().next().is_none() && !Slot::all().all(is_moving) {
@@ -114,25 +127,19 @@ impl Proxy {
                 ScriptCommand::Evalsha => {
                     let kept = |id| lock(&self.shared.scripts).bodies.get(&id).cloned();
                     let body = parse_id(script).and_then(kept);
+                    lacks_source |= body.is_none();
                     body.is_none_or(|body| !uses_only_declared_keys(&body))
                 }
                 ScriptCommand::Fcall => true,
             };
         });
-        may_miss
-    }
-
-    /// Whether the encoded `commands` are a single EVALSHA of a script that the proxy does not have.
-    pub(super) fn lacks_source(&self, commands: &[u8]) -> bool {
-        let mut count = 0;
-        let mut is_unknown = false;
-        each_command(commands, |command| {
-            count += 1;
-            let is_kept = |id| lock(&self.shared.scripts).bodies.contains_key(&id);
-            is_unknown = matches!(command.spec.handler, Handler::Script(ScriptCommand::Evalsha))
-                && !parse_id(command.args.at(1)).is_some_and(is_kept);
-        });
-        count == 1 && is_unknown
+        if lacks_source && count == 1 {
+            ScriptSafety::LacksSource
+        } else if may_miss {
+            ScriptSafety::MayMissKeys
+        } else {
+            ScriptSafety::Safe
+        }
     }
 
     /// Whether a slot is moving, so that an EVALSHA may need its script to be in the proxy.
