@@ -290,7 +290,10 @@ fn server(place: &str, name: Option<&str>) -> Result<Server, String> {
     let weighted = place.rsplit_once(':').and_then(|(node, weight)| {
         // An IPv6 address must be in brackets if a weight follows.
         let is_whole = node.ends_with(']') || !node.contains(':');
-        let weight = weight.parse().ok().filter(|_| !is_whole)?;
+        if is_whole {
+            return None;
+        }
+        let weight = weight.parse().ok()?;
         Some((Address::parse(node)?, weight))
     });
     let (address, weight) = match weighted {

@@ -262,7 +262,10 @@ impl Proxy {
             let Some((command, _)) = upstream.blocked_command() else { continue };
             let RoutingTable::Groups(map, _) = &self.places else { return };
             let is_closed = keys_in(command).iter().any(|key| map.is_closed(Slot::of(key)));
-            let Some(id) = upstream.client_id.filter(|_| is_closed) else { continue };
+            if !is_closed {
+                continue;
+            }
+            let Some(id) = upstream.client_id else { continue };
             upstream.call_back();
             let address = self.nodes[usize::from(upstream.kind.node)].address.clone();
             let handle = self.server.handle();

@@ -181,8 +181,10 @@ async fn describe(client: &Client, args: &OwnedArgs, backends: Option<&[BackendI
                 "keyspace_hits",
                 "keyspace_misses",
             ];
-            for name in names.into_iter().filter(|_| backends.is_some()) {
-                info::write_field(text, name, &total(all, name));
+            if backends.is_some() {
+                for name in names {
+                    info::write_field(text, name, &total(all, name));
+                }
             }
         }
         "cluster" => fields!(text, "cluster_enabled": 0),
@@ -223,7 +225,7 @@ fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, KeyCounts> {
             let Ok(number) = number.parse() else { continue };
             let Some(keys) = count("keys=") else { continue };
             let sums = databases.entry(number).or_default();
-            sums.keys += of_clients.filter(|_| number == 0).unwrap_or(keys);
+            sums.keys += if number == 0 { of_clients.unwrap_or(keys) } else { keys };
             sums.expires += count("expires=").unwrap_or(0);
             let subexpiry = count("subexpiry=").or_else(|| count("keys_with_volatile_items="));
             sums.subexpiry += subexpiry.unwrap_or(0);

@@ -198,7 +198,7 @@ impl DelayedOutput {
         let replies = client.pending_replies_mut();
         let was_delayed = replies.delay.is_some();
         let delays = replies.delays(output_bytes, is_waiting, now_us);
-        if let Some(delay) = replies.delay.filter(|_| !was_delayed) {
+        if !was_delayed && let Some(delay) = replies.delay {
             self.0.push_back((delay.until_us, index));
         }
         delays

@@ -471,5 +471,6 @@ fn channel_in(commands: &[u8]) -> Option<Vec<u8>> {
             channel = Some(command.args.at(1).to_vec());
         }
     });
-    channel.filter(|_| keys_in(commands).is_empty())
+    let channel = channel?;
+    keys_in(commands).is_empty().then_some(channel)
 }

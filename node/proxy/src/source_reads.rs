@@ -109,8 +109,10 @@ impl Proxy {
     /// During a slot move, asks the target group whether it has any of a read's keys, after the
     /// source lacked some. If it has none, the source's reply, `result`, is still valid.
     fn check_target(&mut self, again: PendingRetry, from: Group, to: Group, result: Vec<u8>) {
-        let node = self.primary_of(to).filter(|_| self.is_moving(&again, from, to));
-        let Some(node) = node else { return self.retry_later(again) };
+        let Some(node) = self.primary_of(to) else { return self.retry_later(again) };
+        if !self.is_moving(&again, from, to) {
+            return self.retry_later(again);
+        }
         let kind = UpstreamKind { node, ..again.kind };
         let command = again.exists_command();
         let read = SourceRead { again, from, to, awaited: Awaited::ExistsAtTarget(result) };

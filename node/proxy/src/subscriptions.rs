@@ -164,7 +164,8 @@ impl Proxy {
         let source = &self.subscriptions.names[key];
         let main = match (kind, source.main) {
             (Channel | Pattern, Some(main)) if is_cluster && all.contains(&main) => Some(main),
-            (Pattern, _) => self.node_of(self.places.any(), false).filter(|_| is_cluster),
+            (Pattern, _) if is_cluster => self.node_of(self.places.any(), false),
+            (Pattern, _) => None,
             (Channel | ShardChannel, _) => self.channel_node(name),
         };
         let needs_all = match kind {

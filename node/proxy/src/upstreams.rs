@@ -340,7 +340,9 @@ impl Proxy {
         let was_dropped = upstream.is_dropped;
         let withdrawal_reply = upstream.withdrawal_reply.take();
         let unanswered = upstream.end();
-        if let Some(client) = client_id.filter(|_| !unanswered.is_empty()) {
+        if let Some(client) = client_id
+            && !unanswered.is_empty()
+        {
             self.give_up(kind.node, client);
         }
         if was_dropped {

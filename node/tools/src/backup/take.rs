@@ -190,7 +190,7 @@ fn store_all(
     let outcomes = Mutex::new(sources.iter().map(|_| None).collect::<Vec<Option<Result<Shard>>>>());
     let waiting = Mutex::new(sources.into_iter().enumerate());
     let has_failed = || lock(&outcomes).iter().flatten().any(Result::is_err);
-    let next = || lock(&waiting).next().filter(|_| !has_failed());
+    let next = || if has_failed() { None } else { lock(&waiting).next() };
     std::thread::scope(|scope| {
         for _ in 0..PARALLEL_DOWNLOADS {
             scope.spawn(|| {

@@ -60,11 +60,13 @@ pub struct Import<'a> {
 impl Import<'_> {
     pub fn run(mut self) -> Result<()> {
         let stop = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM].into_iter().filter(|_| self.follows) {
-            // The second signal ends the process at once.
-            let registered = flag::register_conditional_default(signal, stop.clone())
-                .and(flag::register(signal, stop.clone()));
-            registered.expect("these signals can be handled");
+        if self.follows {
+            for signal in [SIGINT, SIGTERM] {
+                // The second signal ends the process at once.
+                let registered = flag::register_conditional_default(signal, stop.clone())
+                    .and(flag::register(signal, stop.clone()));
+                registered.expect("these signals can be handled");
+            }
         }
         self.copier.failed = self.state.failed.clone();
         // Following would write the file for each change, and it prunes the target when it resumes.
@@ -283,7 +285,7 @@ impl Import<'_> {
     fn save(&mut self, scan: Option<&Scan>) -> Result<()> {
         self.copier.flush()?;
         // Events are lost while an import is interrupted, so one that follows cannot resume a scan.
-        self.state.scan = scan.filter(|_| !self.follows).cloned();
+        self.state.scan = if self.follows { None } else { scan.cloned() };
         self.state.failed = self.copier.failed.clone();
         self.state.fragments = self.copier.fragments.keys().clone();
         self.state.save(self.state_file)
