@@ -41,7 +41,7 @@ pub(super) enum ScriptSafety {
     Safe,
     /// A script may use undeclared keys, which would be missing at the target.
     MayMissKeys,
-    /// The request is a single EVALSHA of a script that the proxy does not have, and so cannot check.
+    /// The request is a single EVALSHA of a script that the proxy does not have.
     LacksSource,
 }
 

@@ -272,7 +272,9 @@ impl Deployment {
                 reason = Some(Error::temporary(format!("{address}: {}", error_text(error))));
                 repeated_keys.insert(key);
                 routes.push(again);
-            } else if let Some(reason) = reason.take_if(|_| repeated_keys.contains(key)) {
+            } else if repeated_keys.contains(key)
+                && let Some(reason) = reason.take()
+            {
                 // The commands on this key can no longer run in their order.
                 return Err(reason);
             }
