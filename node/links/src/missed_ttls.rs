@@ -40,6 +40,9 @@ enum Expected {
 }
 
 /// Reads the names of commands from a stream that arrives in pieces, and skips their arguments.
+///
+/// The request parser needs a whole command in one buffer. It would need a copy of each large value,
+/// and would miss an HSETEX that ends beyond `SEARCHED_BYTES_MAX`. So this reads the stream itself.
 #[derive(Default)]
 struct Search {
     expected: Expected,

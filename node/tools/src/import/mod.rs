@@ -245,6 +245,9 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
 }
 
 /// Whether the target's keys are still those that the run which saved `state` has left there.
+///
+/// This decides at startup whether to discard the state. The target can also be replaced during the
+/// run, so [`Import`] checks its identity again after each reconnection, but keeps the state.
 fn describes_target(state: &State, target: &mut Deployment) -> Result<bool> {
     let is_same_data = state.is_to(&DataSet::of(target)?);
     Ok(is_same_data && state.target_flushes() == Some(target::flushes(target)?))
