@@ -10,7 +10,6 @@ use ringfort_resp::Reply;
 use ringfort_server::commands::write_time;
 use ringfort_server::holds::Cause;
 
-use crate::key_access::KeyAccess;
 use crate::node::Node;
 use crate::worker::Worker;
 
