@@ -411,6 +411,33 @@ fn sort_with_patterns_waits_until_its_slot_has_moved() {
     assert_eq!(client.run(sort).texts(), ["one"]);
 }
 
+/// Regression: PROXY KEEP does not reply OK if the keys are moving and it cancels nothing.
+#[test]
+fn keep_is_refused_once_keys_are_moving() {
+    let nodes = [0; 2].map(|_| Server::Redis.node());
+    let proxy = proxy_for_tags(&nodes, 1);
+    let mut client = proxy.connect();
+    let mut target = nodes[1].connect();
+    assert_eq!(client.run("SET {t}key 1"), Reply::ok());
+    assert_eq!(client.run("PROXY KEEP 0 1023"), Reply::ok());
+    assert_eq!(target.run("ACL SETUSER default -restore"), Reply::ok());
+    assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
+    eventually("the move is stuck", || {
+        client.run("PROXY SLOTS").text().contains("NOPERM").then_some(())
+    });
+    // KEEP succeeds as long as it cancels the move of a slot that has not started.
+    let refusal = eventually("KEEP is refused", || {
+        let reply = client.run("PROXY KEEP 0 1023");
+        reply.is_error().then_some(reply)
+    });
+    assert!(refusal.error().contains("already moving; to return them, use PROXY MOVE"));
+
+    assert_eq!(client.run("PROXY MOVE 0 1023 0"), Reply::ok());
+    wait_until_tags_moved(&proxy, 0);
+    assert_eq!(client.run("PROXY KEEP 0 1023"), Reply::ok());
+    assert_eq!(client.run("GET {t}key"), Reply::bulk("1"));
+}
+
 /// Regression: WAIT counts the replicas of the group to which a written key has moved.
 #[test]
 fn wait_follows_a_write_to_its_new_group() {

@@ -35,6 +35,12 @@ pub enum MoveError {
     NoWeight,
     #[error("some slots are not at a known group; see PROXY SLOTS")]
     Incomplete,
+    /// A request to keep slots has cancelled nothing, and some of them are past cancelling.
+    #[error(
+        "the keys of these slots are already moving; to return them, use PROXY MOVE with all slots \
+        of that move and their source group (see PROXY SLOTS)"
+    )]
+    AlreadyMoving,
 }
 
 impl MoveRequest {
@@ -91,9 +97,29 @@ impl Machine {
     }
 
     /// Requests that these slots stay at their backend groups, which cancels their moves unless
-    /// keys are already moving. Fails if the range is invalid or no group owns any of it.
+    /// keys are already moving. Fails if the range is invalid or no group owns any of it, or if
+    /// there is nothing to cancel and keys are moving.
     pub fn keep_slots(&mut self, now_ms: u64, slots: RangeInclusive<u16>) -> Result<(), MoveError> {
-        self.request(now_ms, slots, MoveRequest::Stay)
+        let is_too_late = self.is_too_late_to_keep(slots.clone());
+        self.request(now_ms, slots, MoveRequest::Stay)?;
+        if is_too_late { Err(MoveError::AlreadyMoving) } else { Ok(()) }
+    }
+
+    /// Returns whether the keys of some of `slots` are moving, and none has a move to cancel.
+    fn is_too_late_to_keep(&self, slots: RangeInclusive<u16>) -> bool {
+        let mut has_moving_keys = false;
+        for slot in slots.filter_map(Slot::new) {
+            let Some(record) = self.table.get(slot) else { continue };
+            // A slot that is moving can have a further move queued, which can still be cancelled.
+            let has_queued_move = self.move_requests.get(&slot).is_some_and(|request| {
+                *request != MoveRequest::Stay && !request.is_settled(record.place)
+            });
+            if has_queued_move || MoveRequest::Stay.next(record.place).is_some() {
+                return false;
+            }
+            has_moving_keys |= matches!(record.place, Location::Between { .. });
+        }
+        has_moving_keys
     }
 
     /// Returns the ranges of slots to move, each with its source and target, so that every group

@@ -79,7 +79,8 @@ impl World {
             } else {
                 machine.move_slots(now_ms, slots, group(to))
             };
-            assert!(matches!(done, Ok(()) | Err(MoveError::NotClaimed)), "{done:?}");
+            let is_too_late = keeps && done == Err(MoveError::AlreadyMoving);
+            assert!(is_too_late || matches!(done, Ok(()) | Err(MoveError::NotClaimed)), "{done:?}");
         });
     }
 
