@@ -70,6 +70,17 @@ fn an_interrupted_creation_is_completed() {
     assert_eq!(nodes.iter().map(slots_len).collect::<Vec<_>>(), [5461, 5461, 5462]);
 }
 
+/// Regression: `rebalance` reports the slots that have no owner.
+#[test]
+fn rebalance_warns_of_unassigned_slots() {
+    let nodes = members(&[OURS; 2]);
+    assert_eq!(nodes[0].connect().run("CLUSTER ADDSLOTSRANGE 0 99"), Reply::ok());
+    let rebalance = format!("cluster rebalance {}", nodes[0].address());
+    run(&rebalance).is(0, &["Warning: no node owns 16284 slots", "'ringfort cluster create'"]);
+    run(&format!("cluster create {}", listed(&nodes, " "))).is(0, &["Done"]);
+    run(&rebalance).is(0, &["Nothing to change"]).lacks("no node owns");
+}
+
 #[test]
 fn nodes_with_data_or_of_another_cluster_are_refused() {
     let (ours, other, single) =

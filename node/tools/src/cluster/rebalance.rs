@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use ringfort_client::terminal::counted;
 use ringfort_client::{AccessOptions, Address, Endpoint};
 use ringfort_cluster::balance::{self, SlotLoad, Transfer};
 use ringfort_resp::slot::SLOTS;
@@ -75,7 +76,21 @@ pub fn plan(session: &mut Session, goal: &Goal) -> Result<Plan> {
         f64::from(threshold) / 100.0,
     );
     steps.extend(migrations(&primaries, transfers, &bytes));
-    Ok(Plan { steps, ..Plan::default() })
+    let warnings = unowned_slots_warning(&survey).into_iter().collect();
+    Ok(Plan { steps, warnings, ..Plan::default() })
+}
+
+/// Only slots that have an owner are balanced, so a cluster that is down for lack of the others
+/// stays down. That is not an error, because partial coverage can be intended.
+fn unowned_slots_warning(survey: &Survey) -> Option<String> {
+    let owned: usize = survey.members.iter().map(|member| member.slots.len()).sum();
+    if owned >= SLOTS {
+        return None;
+    }
+    Some(format!(
+        "no node owns {}; to assign all slots, run 'ringfort cluster create' with the primaries and a new node",
+        counted((SLOTS - owned) as u64, "slot")
+    ))
 }
 
 fn weights(survey: &Survey, primaries: &[&Member], goal: &Goal) -> Result<Vec<f64>> {
