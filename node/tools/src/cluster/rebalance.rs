@@ -88,7 +88,7 @@ fn unowned_slots_warning(survey: &Survey) -> Option<String> {
         return None;
     }
     Some(format!(
-        "no node owns {}; to assign all slots, run 'ringfort cluster create' with the primaries and a new node",
+        "no node owns {}; to assign all slots, run 'ringfort cluster create' with every shard (as PRIMARY,REPLICA,...) and a new node",
         counted((SLOTS - owned) as u64, "slot")
     ))
 }
