@@ -1,4 +1,4 @@
-//! Heartbeats, and what members conclude from them: whom to follow, and whether to ask for a
+//! Heartbeats, from which a member learns which primary to follow and whether to ask for a
 //! failover.
 
 use super::{Machine, Role};
@@ -15,7 +15,7 @@ const PROBE_PAUSE_MS: u64 = 500;
 /// the elected one.
 const STARTUP_PATIENCE_MS: u64 = 1000;
 
-/// How long a former primary that has followed its successor by itself looks failed to the
+/// How long a former primary that has followed its successor without a REPLICAOF looks failed to the
 /// sentinels that were connected before, unless one of them announces the successor.
 const REPLACED_MS: u64 = 60_000;
 
@@ -100,7 +100,7 @@ impl Machine {
         }
     }
 
-    /// Records that this former primary or nominee has followed the elected primary by itself.
+    /// Records that this former primary or nominee follows the elected primary without a REPLICAOF.
     pub fn handle_replaced_as_primary(&mut self, now_ms: u64) {
         if let Role::Replica(following) = &mut self.role {
             following.replaced_ms = Some(now_ms);
