@@ -412,6 +412,9 @@ impl Process {
     pub fn signal(&self, signal: i32) {
         let kill = format!("kill -{signal} {}", self.id());
         assert!(Command::new("sh").args(["-c", &kill]).status().expect("run sh").success());
+        if signal == libc::SIGSTOP {
+            wait_until_stopped(self.id());
+        }
     }
 
     /// Waits for the process to exit and for its output to be collected.
@@ -430,6 +433,21 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Waits until SIGSTOP has taken effect. One thread receives the signal and stops the others, which
+/// may answer a few more requests on a busy machine.
+pub(super) fn wait_until_stopped(pid: u32) {
+    eventually("all threads stop", || has_stopped(pid).then_some(()));
+}
+
+fn has_stopped(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("list a process's threads");
+    threads.flatten().all(|thread| {
+        // A thread that has exited in the meantime counts as stopped.
+        let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['T', 'Z']))
+    })
 }
 
 fn collect(stream: impl std::io::Read + Send + 'static, log: Arc<(Mutex<Log>, Condvar)>) {

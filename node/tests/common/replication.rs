@@ -11,7 +11,7 @@ use super::client::{Client, frame, show};
 use super::hash_commands::hashes;
 use super::key_commands::{keys, transactions};
 use super::list_commands::lists;
-use super::node::{Node, Start, eventually, field_in, info_field};
+use super::node::{Node, Start, eventually, field_in, info_field, wait_until_stopped};
 use super::random::Random;
 use super::reply::Reply;
 use super::set_commands::set_writes;
@@ -414,9 +414,7 @@ pub struct Stopped {
 impl Stopped {
     pub fn stop(node: &Node) -> Stopped {
         signal(node.pid(), "STOP");
-        // One thread receives the signal and stops the others, which may keep running for a few
-        // milliseconds on a busy machine.
-        eventually("all threads stop", || has_stopped(node.pid()).then_some(()));
+        wait_until_stopped(node.pid());
         Stopped { pid: node.pid() }
     }
 
@@ -433,15 +431,6 @@ impl Drop for Stopped {
     fn drop(&mut self) {
         signal(self.pid, "CONT");
     }
-}
-
-fn has_stopped(pid: u32) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("list a process's threads");
-    threads.flatten().all(|thread| {
-        // A thread that has exited in the meantime counts as stopped.
-        let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with('T'))
-    })
 }
 
 fn signal(pid: u32, name: &str) {
