@@ -11,6 +11,8 @@ use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
 const MB: u64 = 1 << 20;
 const MAXMEMORY: u64 = 16 * MB;
+/// The buffers that the manual always allows a snapshot. Its formula does not include them.
+const SNAPSHOT_BYTES: u64 = 8 * MB;
 
 /// A key of each type, with the command that adds an element `$` to it.
 const LARGE_VALUES: [(&str, &str); 12] = [
@@ -173,12 +175,27 @@ impl FullNode {
         info_number_with(&mut self.client, "rdb_changes_since_last_save")
     }
 
+    /// Waits for an AOF rewrite, whose memory would otherwise be attributed to the next commands.
+    fn wait_for_rewrite(&mut self) {
+        eventually("the rewrite has ended", || {
+            let is_scheduled = info_number_with(&mut self.client, "aof_rewrite_scheduled") > 0;
+            let is_running = info_number_with(&mut self.client, "aof_rewrite_in_progress") > 0;
+            (!is_scheduled && !is_running).then_some(())
+        });
+    }
+
     fn check_resident_size(&mut self, command: &Known) {
+        let mut snapshot_bytes = 0;
+        if command.name() == "bgrewriteaof" {
+            self.wait_for_rewrite();
+            snapshot_bytes = SNAPSHOT_BYTES;
+        }
         // The program's code is large in a debug build.
         let peak_bytes =
             self.node.status_bytes("VmHWM").saturating_sub(self.node.status_bytes("RssFile"));
-        let extra_bytes =
-            2 * std::mem::take(&mut self.reply_bytes) + std::mem::take(&mut self.result_bytes);
+        let reply_bytes = std::mem::take(&mut self.reply_bytes);
+        let result_bytes = std::mem::take(&mut self.result_bytes);
+        let extra_bytes = 2 * reply_bytes + result_bytes + snapshot_bytes;
         assert!(
             peak_bytes <= self.resident_bytes_max + extra_bytes,
             "{peak_bytes} bytes after {}",
