@@ -166,6 +166,33 @@ fn client_kill_applies_its_filters() {
     assert!(is_closed(&mut admin));
 }
 
+/// Regression: a worker that ran the command late also closed a client's new connections.
+#[test]
+fn client_kill_spares_a_client_that_has_reconnected() {
+    let node = Node::ringfort(4);
+    let mut admins: Vec<Client> = (0..4).map(|_| node.connect()).collect();
+    for admin in &mut admins {
+        assert_eq!(admin.run("CLIENT SETNAME admin"), Reply::ok());
+    }
+    // Each admin is on a worker of its own. Every pair of them gets four rounds.
+    for round in 0..48 {
+        let killer = round % 4;
+        let delayed = (killer + 1 + round / 4 % 3) % 4;
+        let mut victim = node.connect();
+        assert!(!is_closed(&mut victim));
+        admins[delayed].send_command(&["EVAL", "return #string.rep('x', 4e6)", "0"]);
+        admins[killer].send_command(&["CLIENT", "KILL", "NOT-NAME", "admin"]);
+        victim.read_to_close();
+        let reconnected: Vec<Client> = (0..8).map(|_| node.connect()).collect();
+        assert_eq!(admins[killer].read(), Reply::Integer(1));
+        assert_eq!(admins[delayed].read(), Reply::Integer(4_000_000));
+        for mut client in reconnected {
+            assert_eq!(client.run("QUIT"), Reply::ok());
+            client.read_to_close();
+        }
+    }
+}
+
 #[test]
 fn replies_can_be_switched_off_and_skipped() {
     let node = Node::ringfort(2);

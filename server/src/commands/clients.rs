@@ -1,6 +1,7 @@
 //! The CLIENT subcommands that inspect or affect the clients of all workers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_commands::handlers::blocking::deadline_in_ms;
 use ringfort_resp::args::Args;
@@ -72,11 +73,14 @@ pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8
 pub async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let filter = parse_filter(client, args, FilterUse::Kill)?;
     let killer = client.id;
+    // A client that one worker has closed can reconnect to another before that worker has looked.
+    // Newer connections are therefore spared, or the command would close the client twice.
+    let first_new_id = client.worker.borrow().server().shared().next_client.load(Relaxed);
     let killed: usize = on_all_workers(&client.worker, move |worker| {
         let now_ms = worker.server().now().mono_ms();
         let connections = worker.server().connections().iter();
-        let found =
-            connections.filter(|(_, connection)| filter.matches(connection, killer, now_ms));
+        let existing = connections.filter(|(_, connection)| connection.id() < first_new_id);
+        let found = existing.filter(|(_, connection)| filter.matches(connection, killer, now_ms));
         let found: Vec<ConnectionId> = found.map(|(index, _)| index).collect();
         found.iter().for_each(|index| close::kill(worker, *index, killer));
         found.len()
