@@ -6,6 +6,7 @@
 
 mod blocking_writer;
 mod direct_writer;
+mod startup;
 
 use std::future::Future;
 use std::path::Path;
@@ -99,12 +100,10 @@ impl FileExecutor {
         }
         let (jobs, taken) = unbounded();
         let (started, outcome) = mpsc::channel();
-        let run = move || match make_executor() {
-            Ok(executor) => {
-                let _ = started.send(Ok(()));
+        let run = move || {
+            if let Some(executor) = startup::report(started, make_executor) {
                 executor.run(run_jobs(taken, FileSystem { has_glommio: true }));
             }
-            Err(error) => drop(started.send(Err(error))),
         };
         without_huge_pages(|| {
             thread::Builder::new().name(name.to_owned()).spawn(run).map_err(no_thread)?;
@@ -157,8 +156,8 @@ impl Writer {
 }
 
 /// Creates a glommio executor, or returns an error message. glommio panics if it cannot create a
-/// ring, probe the kernel's operations, or start the thread for its blocking calls, so each is
-/// tried first.
+/// ring, probe the kernel's operations, or start the thread for its blocking calls. Each is
+/// tried first, to get the kernel's reason for the error.
 fn make_executor() -> Result<LocalExecutor, String> {
     let probed =
         IoUring::new(2).and_then(|ring| ring.submitter().register_probe(&mut Probe::new()));

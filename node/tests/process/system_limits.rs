@@ -57,6 +57,25 @@ fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
     assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
 }
 
+/// Regression: glommio's panic aborted the node if the locked memory ran out just after the node's
+/// own probe, as it can when many nodes of a user start together.
+#[test]
+fn a_node_survives_running_out_of_locked_memory_while_its_file_thread_starts() {
+    let start = |backend| {
+        let start = Start::ringfort(2).option("--io-backend", backend);
+        with_preloaded(start, "process/late_ring_failure.c")
+    };
+    let mut node = start("auto").node();
+    assert_eq!(node.connect().run("SAVE").text(), "OK");
+    assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
+    node.signal(15);
+    assert!(node.wait().success(), "{}", node.log());
+
+    let (status, log) = start("io_uring").refused();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(log.contains("ulimit -l"), "{log}");
+}
+
 /// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the
 /// kernel.
 #[test]
