@@ -247,6 +247,14 @@ if {$overlay::file eq "unit/introspection"} {
         {while {[string match {*"info"*} [set line [$rd read]]]} {}; \1 $line}
 }
 
+# One test sends a million commands before it reads a reply, which can stall its TCP connection for
+# minutes. Later releases of Redis and Valkey have changed that test too.
+if {$overlay::file eq "unit/maxmemory"} {
+    overlay::rewrite {\$rd_master read} {break}
+    overlay::rewrite {\$rd_master setrange key:0 0 \[string repeat A \$payload_len\]} \
+        {&; if {$k % 1000 == 999} {for {set n 0} {$n < 1000} {incr n} {$rd_master read}}}
+}
+
 # The harness sources a file inside a procedure, so the file's variables are not global.
 if {[catch {execute_test_file $overlay::file} message]} {
     overlay::report_abort $message
