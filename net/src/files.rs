@@ -19,11 +19,10 @@ use futures_channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures_lite::future::block_on;
 use futures_util::StreamExt;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
-use io_uring::{IoUring, Probe};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
-use crate::driver::{Drivers, RingError};
-use crate::locked_memory;
+use crate::driver::Drivers;
+use crate::locked_memory::{self, HOW_TO_RAISE};
 use blocking_writer::BlockingWriter;
 use direct_writer::DirectWriter;
 
@@ -92,8 +91,7 @@ impl FileExecutor {
     fn start_glommio(name: &str) -> Result<FileExecutor, String> {
         if let Some(limit) = locked_memory::limit().filter(|limit| *limit < LOCKED_BYTES_MIN) {
             return Err(format!(
-                "the limit on locked memory is {} KiB, at least {} KiB are needed; raise it: ulimit -l, LimitMEMLOCK= of a \
-                 systemd unit, or --ulimit memlock=-1 of a container",
+                "the limit on locked memory is {} KiB, at least {} KiB are needed. {HOW_TO_RAISE}",
                 limit / 1024,
                 LOCKED_BYTES_MIN / 1024
             ));
@@ -155,13 +153,10 @@ impl Writer {
     }
 }
 
-/// Creates a glommio executor, or returns an error message. glommio panics if it cannot create a
-/// ring, probe the kernel's operations, or start the thread for its blocking calls. Each is
-/// tried first, to get the kernel's reason for the error.
+/// Creates a glommio executor, or returns an error message.
 fn make_executor() -> Result<LocalExecutor, String> {
-    let probed =
-        IoUring::new(2).and_then(|ring| ring.submitter().register_probe(&mut Probe::new()));
-    probed.map_err(|error| RingError::new(error).to_string())?;
+    // glommio panics if it cannot start its helper thread. A panic parks this thread, which would
+    // leave no thread for the blocking writer under the same limit. So try a thread first.
     let _ = thread::Builder::new().spawn(|| ()).map_err(no_thread)?.join();
     let builder = LocalExecutorBuilder::new(Placement::Unbound);
     builder

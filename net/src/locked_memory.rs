@@ -10,6 +10,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The first Linux version that counts io_uring memory towards the locked memory limit.
 const KERNEL_COUNTING_RINGS: (u32, u32) = (6, 14);
 
+/// The sentence of an error message that says how to raise the limit.
+pub(crate) const HOW_TO_RAISE: &str = "Raise it with ulimit -l, LimitMEMLOCK= in a systemd unit or \
+    --ulimit memlock=-1 for a container";
+
 /// Returns the locked memory limit in bytes, or `None` if it is unlimited.
 pub fn limit() -> Option<u64> {
     getrlimit(Resource::Memlock).current

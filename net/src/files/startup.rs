@@ -6,16 +6,15 @@
 //! it, and never returns.
 
 use std::cell::Cell;
+use std::panic::PanicHookInfo;
 use std::sync::Once;
 use std::sync::mpsc::Sender;
-use std::{panic, thread};
+use std::{io, panic, thread};
+
+use crate::driver::RingError;
 
 /// Tells the thread that waits for the startup whether it has succeeded.
 pub(super) type Outcome = Sender<Result<(), String>>;
-
-const PANIC_ERROR: &str = "the thread for file I/O could not start, probably because the user's \
-    processes have reached their limit on locked memory; raise it: ulimit -l, LimitMEMLOCK= of a \
-    systemd unit, or --ulimit memlock=-1 of a container";
 
 thread_local! {
     /// Set while this thread is in [`report`].
@@ -36,10 +35,20 @@ pub(super) fn report<T>(outcome: Outcome, start: impl FnOnce() -> Result<T, Stri
 fn install_hook() {
     let previous = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
+        let last_error = io::Error::last_os_error();
         let Ok(Some(outcome)) = OUTCOME.try_with(Cell::take) else { return previous(panic) };
-        let _ = outcome.send(Err(PANIC_ERROR.to_owned()));
+        let _ = outcome.send(Err(explain(panic, last_error)));
         loop {
             thread::park();
         }
     }));
+}
+
+/// Returns the error message for `panic`, which followed the failed system call `last_error`.
+fn explain(panic: &PanicHookInfo, last_error: io::Error) -> String {
+    // glommio's own message for a refused ring blames the kernel's version.
+    if last_error.kind() == io::ErrorKind::OutOfMemory {
+        return RingError::new(last_error).to_string();
+    }
+    format!("the thread for file I/O {panic} (last system error: {last_error})").replace('\n', " ")
 }

@@ -38,14 +38,27 @@ fn several_nodes_of_sixteen_workers_start_with_the_default_memlock_limit() {
     assert_eq!(nodes[2].connect().run("SAVE").text(), "OK");
 }
 
+/// The start of the error for a ring that the kernel refused.
+const NO_RING_MEMORY: &str = "not enough memory to create an io_uring";
+
+/// Returns whether the kernel counts rings towards the limit, as it does from Linux 6.14 on.
+fn rings_are_locked_memory() -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
+    let mut next = || numbers.next().unwrap().parse::<u32>().unwrap();
+    (next(), next()) >= (6, 14)
+}
+
 /// Regression: with `io-backend io_uring`, a node that lacks the locked memory for its rings must
-/// fail before it reports that it is ready, and log the limit once.
+/// fail before it reports that it is ready, and log the reason once.
 #[test]
 fn a_node_without_memory_for_its_rings_does_not_start_and_says_why() {
     let start = with_locked_memory(16, 1 << 20, "io_uring");
     let (status, log) = with_preloaded(start, "process/no_ring_memory.c").refused();
     assert!(!status.success());
-    assert!(log.contains("1024 KiB") && log.contains("ulimit -l"), "{log}");
+    assert!(log.contains(NO_RING_MEMORY), "{log}");
+    let names_limit = log.contains("1024 KiB") && log.contains("ulimit -l");
+    assert_eq!(names_limit, rings_are_locked_memory(), "{log}");
     assert_eq!(log.matches("io_uring").count(), 1, "the error is logged once:\n{log}");
 }
 
@@ -54,7 +67,7 @@ fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
     let start = with_locked_memory(16, 1 << 20, "auto");
     let node = with_preloaded(start, "process/no_ring_memory.c").node();
     assert_eq!(node.info("multiplexing_api"), "epoll");
-    assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
+    assert_eq!(node.log().matches(NO_RING_MEMORY).count(), 1, "{}", node.log());
 }
 
 /// Regression: glommio's panic aborted the node if the locked memory ran out just after the node's
@@ -63,17 +76,19 @@ fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
 fn a_node_survives_running_out_of_locked_memory_while_its_file_thread_starts() {
     let start = |backend| {
         let start = Start::ringfort(2).option("--io-backend", backend);
-        with_preloaded(start, "process/late_ring_failure.c")
+        let start = start.through(&["env", "ONLY_THREAD=ringfort-files"]);
+        with_preloaded(start, "process/no_ring_memory.c")
     };
     let mut node = start("auto").node();
     assert_eq!(node.connect().run("SAVE").text(), "OK");
-    assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
+    assert_eq!(node.info("multiplexing_api"), "io_uring");
+    assert_eq!(node.log().matches(NO_RING_MEMORY).count(), 1, "{}", node.log());
     node.signal(15);
     assert!(node.wait().success(), "{}", node.log());
 
     let (status, log) = start("io_uring").refused();
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains("ulimit -l"), "{log}");
+    assert!(log.contains(NO_RING_MEMORY), "{log}");
 }
 
 /// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::io;
 
-use crate::locked_memory;
+use crate::locked_memory::{self, HOW_TO_RAISE};
 use crate::system::kernel_version;
 
 /// The oldest kernel version that has all the io_uring features that the driver needs.
@@ -120,9 +120,7 @@ impl fmt::Display for RingError {
                 f,
                 "not enough memory to create an io_uring ({error}). Most likely this user's processes \
                  have reached their locked memory limit of {} KiB, which includes rings since Linux \
-                 6.14. Raise it with ulimit -l, LimitMEMLOCK= in a systemd unit or --ulimit \
-                 memlock=-1 for a container, or use fewer workers. Otherwise the machine is out of \
-                 memory",
+                 6.14. {HOW_TO_RAISE}, or use fewer workers. Otherwise the machine is out of memory",
                 limit / 1024
             ),
             RingError::Other(error) => write!(f, "io_uring could not be set up: {error}"),
