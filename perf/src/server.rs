@@ -1,11 +1,13 @@
 //! Starts and stops the servers under test. Each gets a free port and a temporary directory.
 //! Dropping its handle sends SHUTDOWN, kills the process if that fails, and removes the directory.
 
+use std::collections::VecDeque;
 use std::env;
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -316,7 +318,24 @@ pub fn allocate_port_and_directory() -> Result<(u16, PathBuf), Failure> {
     Ok((port, directory))
 }
 
+/// Returns a port that is free, and differs from the last [`RECENT_PORTS`] results. A server may
+/// need several ports before it binds any, and the kernel can offer an unbound port twice.
 pub fn free_port() -> Result<u16, Failure> {
+    static RECENT: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
+    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut port = unbound_port()?;
+    while recent.contains(&port) {
+        port = unbound_port()?;
+    }
+    recent.push_front(port);
+    recent.truncate(RECENT_PORTS);
+    Ok(port)
+}
+
+/// More ports than any scenario allocates before it starts their servers.
+const RECENT_PORTS: usize = 64;
+
+fn unbound_port() -> Result<u16, Failure> {
     let listener =
         TcpListener::bind(("127.0.0.1", 0)).map_err(Failure::io("looking for a free port"))?;
     let address = listener.local_addr().map_err(Failure::io("looking for a free port"))?;
@@ -334,6 +353,16 @@ mod tests {
         assert_eq!(peer.command, ["/opt/x/run", "valkey9"]);
         for wrong in ["valkey9", "=x", "a=", "a=  "] {
             assert!(Program::parse_peer(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    /// Regression: a peer got the same port for its clients and its cluster bus.
+    #[test]
+    fn a_recent_port_is_not_allocated_again() {
+        let ports: Vec<u16> = (0..4000).map(|_| free_port().unwrap()).collect();
+        // Other tests of this process may allocate ports in between.
+        for window in ports.windows(RECENT_PORTS / 2) {
+            assert!(!window[1..].contains(&window[0]), "{window:?}");
         }
     }
 
