@@ -38,8 +38,11 @@ fn several_nodes_of_sixteen_workers_start_with_the_default_memlock_limit() {
     assert_eq!(nodes[2].connect().run("SAVE").text(), "OK");
 }
 
-/// The start of the error for a ring that the kernel refused.
-const NO_RING_MEMORY: &str = "not enough memory to create an io_uring";
+/// Checks that `log` reports a refused ring once, with the remedy if the limit can be the cause.
+fn check_explained_once(log: &str) {
+    assert_eq!(log.matches("not enough memory to create an io_uring").count(), 1, "{log}");
+    assert_eq!(log.matches("ulimit -l").count(), usize::from(rings_are_locked_memory()), "{log}");
+}
 
 /// Returns whether the kernel counts rings towards the limit, as it does from Linux 6.14 on.
 fn rings_are_locked_memory() -> bool {
@@ -56,9 +59,8 @@ fn a_node_without_memory_for_its_rings_does_not_start_and_says_why() {
     let start = with_locked_memory(16, 1 << 20, "io_uring");
     let (status, log) = with_preloaded(start, "process/no_ring_memory.c").refused();
     assert!(!status.success());
-    assert!(log.contains(NO_RING_MEMORY), "{log}");
-    let names_limit = log.contains("1024 KiB") && log.contains("ulimit -l");
-    assert_eq!(names_limit, rings_are_locked_memory(), "{log}");
+    check_explained_once(&log);
+    assert_eq!(log.contains("1024 KiB"), rings_are_locked_memory(), "{log}");
     assert_eq!(log.matches("io_uring").count(), 1, "the error is logged once:\n{log}");
 }
 
@@ -67,7 +69,7 @@ fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
     let start = with_locked_memory(16, 1 << 20, "auto");
     let node = with_preloaded(start, "process/no_ring_memory.c").node();
     assert_eq!(node.info("multiplexing_api"), "epoll");
-    assert_eq!(node.log().matches(NO_RING_MEMORY).count(), 1, "{}", node.log());
+    check_explained_once(&node.log());
 }
 
 /// Regression: glommio's panic aborted the node if the locked memory ran out just after the node's
@@ -76,19 +78,21 @@ fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
 fn a_node_survives_running_out_of_locked_memory_while_its_file_thread_starts() {
     let start = |backend| {
         let start = Start::ringfort(2).option("--io-backend", backend);
+        // The remedy needs a finite limit. Root stays exempt, so other tests keep their share of it.
+        let start = start.through(&["prlimit", "--memlock=8388608:8388608"]);
         let start = start.through(&["env", "ONLY_THREAD=ringfort-files"]);
         with_preloaded(start, "process/no_ring_memory.c")
     };
     let mut node = start("auto").node();
     assert_eq!(node.connect().run("SAVE").text(), "OK");
     assert_eq!(node.info("multiplexing_api"), "io_uring");
-    assert_eq!(node.log().matches(NO_RING_MEMORY).count(), 1, "{}", node.log());
+    check_explained_once(&node.log());
     node.signal(15);
     assert!(node.wait().success(), "{}", node.log());
 
     let (status, log) = start("io_uring").refused();
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains(NO_RING_MEMORY), "{log}");
+    check_explained_once(&log);
 }
 
 /// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the
