@@ -20,7 +20,7 @@ use crate::admission::Admission;
 use crate::conflicts::{INTERRUPTED, LostAttempts};
 use crate::execute::CommandContext;
 use crate::key_access::KeyAccess;
-use crate::locks::{OWN_WORK, TaskGuard, all_stripes, lock_unless_busy};
+use crate::locks::{OWN_WORK, TaskGuard, all_stripes, lock_unless_busy, waiting_requests_retried};
 use crate::node::Node;
 use crate::worker::{Connection, Worker, WorkerHandle};
 
@@ -221,6 +221,12 @@ impl<N: Node> Client<N> {
             worker.keyspace().settings.is_replica || worker.holds().forbid(Actions::RESTART)
         };
         let was_replica = is_replica();
+        // The request that the unit has yielded to may have no reservation: it takes one only when
+        // it is retried, and none behind a busy script. The unit must not overtake it, or it would
+        // lose another attempt to the same request.
+        if lost.any() {
+            waiting_requests_retried(&self.worker).await;
+        }
         let must_wait = |worker: &Worker<N>| {
             worker.holds().forbid(Actions::RESTART)
                 || commands.clone().any(|command| worker.may_write(&command))

@@ -26,11 +26,11 @@ use crate::conflicts::Requester;
 use crate::node::Node;
 use crate::worker::Worker;
 
-pub(crate) use tasks::lock_or_refuse;
 pub use tasks::{
     TaskGuard, lock, lock_all, lock_for, lock_unless_busy, write_importing_slots, write_with,
     writes_settled,
 };
+pub(crate) use tasks::{lock_or_refuse, waiting_requests_retried};
 
 /// A worker that holds the locks of one atomic unit. Dropping it commits the unit, and then
 /// unlocks.

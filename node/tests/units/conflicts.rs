@@ -127,6 +127,23 @@ fn a_script_that_is_repeated_publishes_once() {
     assert_eq!(subscriber.run("PING").texts(), ["pong", ""]);
 }
 
+/// Regression: the second attempt overtook the stream, which had no reservation, and was interrupted too.
+#[test]
+fn a_busy_script_loses_only_one_attempt_to_a_write() {
+    // Having published, a second attempt fails if it is interrupted.
+    let source = "redis.call('PUBLISH', 'news', 'once')
+        local value = redis.call('GET', 'other')
+        while value == '1' do end
+        return value";
+    let [primary, replica] = pair(Server::Ours(4));
+    run_all(&mut replica.connect(), &["CONFIG SET read-conflict-timeout 0 busy-reply-threshold 1"]);
+    let mut client = replica.connect();
+    client.send_command(&["EVAL", source, "0"]);
+    eventually("the script is busy", || replica.log().contains("still in execution").then_some(()));
+    run_all(&mut primary.connect(), &["SET other 2"]);
+    assert_eq!(client.read(), Reply::bulk("2"));
+}
+
 #[test]
 fn a_client_that_caches_an_old_value_is_told_of_the_change() {
     let [primary, replica] = pair(Server::Ours(4));
