@@ -13,6 +13,9 @@ use std::{io, panic, thread};
 
 use crate::driver::RingError;
 
+/// Part of glommio's panic message if the kernel refuses its first ring.
+const PROBE_REFUSED: &str = "Failed to register a probe";
+
 /// Tells the thread that waits for the startup whether it has succeeded.
 pub(super) type Outcome = Sender<Result<(), String>>;
 
@@ -46,9 +49,10 @@ fn install_hook() {
 
 /// Returns the error message for `panic`, which followed the failed system call `last_error`.
 fn explain(panic: &PanicHookInfo, last_error: io::Error) -> String {
+    let message = panic.to_string().replace('\n', " ");
     // glommio's own message for a refused ring blames the kernel's version.
-    if last_error.kind() == io::ErrorKind::OutOfMemory {
+    if message.contains(PROBE_REFUSED) || last_error.kind() == io::ErrorKind::OutOfMemory {
         return RingError::new(last_error).to_string();
     }
-    format!("the thread for file I/O {panic} (last system error: {last_error})").replace('\n', " ")
+    format!("the thread for file I/O {message} (last system error: {last_error})")
 }

@@ -1,5 +1,6 @@
 /* Makes io_uring_setup fail as it does above RLIMIT_MEMLOCK. Only some kernels count rings
- * against that limit. If ONLY_THREAD is set, only the thread of that name is affected. */
+ * against that limit. If ONLY_THREAD is set, only the thread of that name is affected. If
+ * RING_ERRNO is set, the call fails with that error instead. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -16,7 +17,8 @@ static int is_affected_thread(void) {
 
 long syscall(long number, long a, long b, long c, long d, long e, long f) {
     if (number == SYS_io_uring_setup && is_affected_thread()) {
-        errno = ENOMEM;
+        const char *chosen = getenv("RING_ERRNO");
+        errno = chosen ? atoi(chosen) : ENOMEM;
         return -1;
     }
     long (*next)(long, ...) = dlsym(RTLD_NEXT, "syscall");

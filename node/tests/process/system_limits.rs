@@ -95,6 +95,18 @@ fn a_node_survives_running_out_of_locked_memory_while_its_file_thread_starts() {
     check_explained_once(&log);
 }
 
+/// Regression: the message was glommio's, which blames the kernel's version.
+#[test]
+fn a_file_thread_without_a_descriptor_for_its_ring_says_so() {
+    let errno = format!("RING_ERRNO={}", libc::EMFILE);
+    let start = Start::ringfort(2).option("--io-backend", "io_uring");
+    let start = start.through(&["env", "ONLY_THREAD=ringfort-files", &errno]);
+    let (status, log) = with_preloaded(start, "process/no_ring_memory.c").refused();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(log.contains(&format!("(os error {})", libc::EMFILE)), "{log}");
+    assert!(!log.contains("too old"), "{log}");
+}
+
 /// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the
 /// kernel.
 #[test]
