@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crossbeam_utils::CachePadded;
+use ringfort_server::lock;
 use ringfort_store::thread_dataset_bytes;
 
 use crate::node::Node;
@@ -36,6 +37,8 @@ pub struct Ledger {
     /// The sources of scripts and functions, the catalog of search, and the table of client-side
     /// caching.
     pub caches: u64,
+    /// The command logs, the latency samples and ACL LOG.
+    pub diagnostics: u64,
     /// The rest of the replication log, which lagging replicas need. It does not count.
     pub lagging_log: u64,
 }
@@ -51,7 +54,7 @@ impl Ledger {
     /// those.
     #[inline]
     pub(crate) fn bytes_of_readers(&self) -> u64 {
-        self.clients + self.caches
+        self.clients + self.caches + self.diagnostics
     }
 }
 
@@ -60,6 +63,7 @@ pub(crate) struct SharedLedger {
     workers: Box<[CachePadded<WorkerBalances>]>,
     overhead_bytes: AtomicI64,
     cache_bytes: AtomicI64,
+    acl_log_bytes: AtomicI64,
     /// The memory outside the accounts at the last snapshot point.
     unaccounted_before_snapshot: AtomicI64,
 }
@@ -71,6 +75,7 @@ struct WorkerBalances {
     client_bytes: AtomicI64,
     /// See [`Charge::referenced_bytes`](ringfort_server::Charge::referenced_bytes).
     referenced_bytes: AtomicI64,
+    command_log_bytes: AtomicI64,
 }
 
 impl SharedLedger {
@@ -79,6 +84,7 @@ impl SharedLedger {
             workers: (0..workers).map(|_| CachePadded::default()).collect(),
             overhead_bytes: AtomicI64::new(0),
             cache_bytes: AtomicI64::new(0),
+            acl_log_bytes: AtomicI64::new(0),
             unaccounted_before_snapshot: AtomicI64::new(0),
         }
     }
@@ -93,6 +99,7 @@ impl<N: Node> Worker<N> {
         own.client_bytes.store(self.server().counted_client_bytes() as i64, Relaxed);
         own.referenced_bytes
             .store(self.server().connections().total_charge().referenced_bytes as i64, Relaxed);
+        own.command_log_bytes.store(self.server().command_log_bytes() as i64, Relaxed);
     }
 
     /// Updates the accounts that change slowly and take long to measure. Runs periodically on one
@@ -104,6 +111,8 @@ impl<N: Node> Worker<N> {
             + N::catalog_bytes(self)
             + self.keyspace().tracking.table_bytes();
         shared.ledger.cache_bytes.store(cache_bytes as i64, Relaxed);
+        let acl_log_bytes = lock(&shared.server.refusals).memory_bytes();
+        shared.ledger.acl_log_bytes.store(acl_log_bytes as i64, Relaxed);
         let later_bytes = LATER_BYTES + LATER_BYTES_PER_WORKER * self.server().workers() as u64;
         shared
             .ledger
@@ -120,7 +129,9 @@ impl<N: Node> Worker<N> {
         let mut key_bytes = 0;
         let mut client_bytes = 0;
         let mut referenced_bytes = 0;
+        let mut diagnostic_bytes = shared.acl_log_bytes.load(Relaxed);
         for worker in &shared.workers {
+            diagnostic_bytes += worker.command_log_bytes.load(Relaxed);
             key_bytes += worker.key_bytes.load(Relaxed);
             client_bytes += worker.client_bytes.load(Relaxed);
             referenced_bytes += worker.referenced_bytes.load(Relaxed);
@@ -134,6 +145,7 @@ impl<N: Node> Worker<N> {
             overhead: shared.overhead_bytes.load(Relaxed) as u64,
             clients: client_bytes as u64,
             caches: shared.cache_bytes.load(Relaxed) as u64,
+            diagnostics: diagnostic_bytes as u64,
             lagging_log: log_bytes - backlog,
         };
         if referenced_bytes > 0 {

@@ -51,6 +51,11 @@ pub fn counted_bytes(address: usize, layout: Layout) -> usize {
     }
 }
 
+/// Returns the bytes that are counted for a buffer of `size` bytes outside the data heap.
+pub fn buffer_bytes(size: usize) -> usize {
+    general_bytes(size) as usize
+}
+
 #[inline]
 fn fits_data_heap(layout: Layout) -> bool {
     allocated_bytes(layout) <= DATA_BYTES_MAX

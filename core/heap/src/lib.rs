@@ -39,7 +39,7 @@ pub use arenas::prepare_for_workers;
 pub use class::{SMALL_BYTES_MAX, rounded_size};
 #[cfg(not(feature = "sanitize"))]
 pub use global::Allocator;
-pub use global::{allocate, collect_general, configure, counted_bytes, deallocate};
+pub use global::{allocate, buffer_bytes, collect_general, configure, counted_bytes, deallocate};
 pub use local::{
     Scope, adjust_count, background_thread_bytes, bytes_of_other_threads, flush_cache,
     register_worker, thread_bytes,

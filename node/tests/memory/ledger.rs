@@ -130,6 +130,47 @@ fn state_outside_the_values_counts() {
     }
 }
 
+/// Regression: these logs took a full cache above `maxmemory`.
+#[test]
+fn command_logs_and_acl_log_count_but_make_no_read_evict() {
+    const ENTRIES: usize = 1000;
+    const NAME_BYTES: usize = 120;
+    let logs = [
+        ("slowlog-log-slower-than 0 slowlog-max-len 1000", "GET $", "SLOWLOG RESET"),
+        (
+            "commandlog-request-larger-than 100 commandlog-large-request-max-len 1000",
+            "GET $",
+            "COMMANDLOG RESET large-request",
+        ),
+        ("acllog-max-len 1000", "AUTH $ wrong", "ACL LOG RESET"),
+    ];
+    for (settings, line, reset) in logs {
+        let node = cache(4).option("--slowlog-log-slower-than", "-1").node();
+        let mut client = node.connect();
+        run_all(&mut client, &["DEBUG POPULATE 10000", &format!("CONFIG SET {settings}")]);
+        leave_room(&node, 64 * KB);
+        let overhead_before = account(&mut client, "overhead");
+        let other_before = account(&mut client, "other");
+        for number in 0..ENTRIES {
+            client.run(&line.replace('$', &format!("{number:0>NAME_BYTES$}")));
+        }
+        let counted = account(&mut client, "overhead") - overhead_before;
+        let other = account(&mut client, "other") - other_before;
+        assert!(counted > (ENTRIES * NAME_BYTES) as i64, "{settings}: {counted} bytes count");
+        assert!(other < counted / 3, "{settings}: {counted} bytes count, and {other} do not");
+        assert_eq!(number(&node, "evicted_keys"), 0, "{settings}");
+
+        eventually("a write evicts", || {
+            run_all(&mut client, &["SET next write"]);
+            (number(&node, "evicted_keys") > 0).then_some(())
+        });
+        run_all(&mut client, &["CONFIG SET slowlog-log-slower-than -1", reset]);
+        eventually("the log's memory is freed", || {
+            (account(&mut client, "overhead") < overhead_before + 16 * KB).then_some(())
+        });
+    }
+}
+
 #[test]
 fn a_blocked_command_counts_until_it_ends() {
     let node = Start::ringfort(4).option("--maxmemory", "1gb").node();

@@ -30,6 +30,12 @@ impl<R: Role> Server<R> {
     pub fn counted_client_bytes(&self) -> usize {
         self.connections().total_charge().own_bytes + self.shared_buffer_bytes()
     }
+
+    /// The memory of this worker's command logs and latency samples.
+    #[inline]
+    pub fn command_log_bytes(&self) -> usize {
+        self.command_logs().memory_bytes() + self.latency().memory_bytes()
+    }
 }
 
 impl HeapMaintenance {

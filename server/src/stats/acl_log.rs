@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use ringfort_heap::buffer_bytes;
 use ringfort_resp::Reply;
 
 /// A repeated denial is counted in its existing ACL LOG entry if that is among this many latest
@@ -73,6 +74,8 @@ pub struct Log {
     /// The entries of ACL LOG, newest first.
     entries: VecDeque<Entry>,
     next_id: i64,
+    /// The memory that the entries point to.
+    entry_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -89,9 +92,21 @@ struct Entry {
     client_line: String,
 }
 
+impl Entry {
+    fn memory_bytes(&self) -> usize {
+        let sizes = self.what.iter().map(Vec::capacity).chain([self.client_line.capacity()]);
+        sizes.map(buffer_bytes).sum()
+    }
+}
+
 impl Log {
     pub fn reset(&mut self) {
-        self.entries.clear();
+        self.entries = VecDeque::new();
+        self.entry_bytes = 0;
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.entry_bytes + buffer_bytes(self.entries.capacity() * size_of::<Entry>())
     }
 
     /// Writes the reply to ACL LOG, with the latest `count` entries.
@@ -116,7 +131,9 @@ impl Log {
     pub(crate) fn describe_client(&mut self, client: u64, line: &str) {
         for entry in &mut self.entries {
             if entry.client_id == client && entry.client_line.is_empty() {
+                self.entry_bytes -= entry.memory_bytes();
                 entry.client_line = line.chars().take(NAME_BYTES_MAX).collect();
+                self.entry_bytes += entry.memory_bytes();
             }
         }
     }
@@ -136,7 +153,9 @@ impl Log {
         let what = what.map(|text| text[..text.len().min(NAME_BYTES_MAX)].to_vec());
         let is_same = |entry: &Entry| entry.what == what && now_ms - entry.updated_ms <= RECENT_MS;
         let known = self.entries.iter().take(RECENT_ENTRIES).position(is_same);
-        let entry = match known.and_then(|at| self.entries.remove(at)) {
+        let known = known.and_then(|at| self.entries.remove(at));
+        self.entry_bytes -= known.as_ref().map_or(0, Entry::memory_bytes);
+        let entry = match known {
             Some(known) => Entry {
                 count: known.count + 1,
                 updated_ms: now_ms,
@@ -158,7 +177,11 @@ impl Log {
                 }
             }
         };
+        self.entry_bytes += entry.memory_bytes();
         self.entries.push_front(entry);
-        self.entries.truncate(entries_max);
+        let kept = self.entries.len().min(entries_max);
+        for dropped in self.entries.drain(kept..) {
+            self.entry_bytes -= dropped.memory_bytes();
+        }
     }
 }

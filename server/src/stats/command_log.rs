@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use ringfort_heap::buffer_bytes;
 use ringfort_resp::args::Args;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +69,21 @@ pub struct CommandLogs {
     /// cannot be looked up at once, because a connection is out of the table while its commands
     /// run.
     unnamed: Vec<(EntryId, u64)>,
+    /// The memory of `logs`.
+    bytes: usize,
+}
+
+impl CommandLogEntry {
+    fn memory_bytes(&self) -> usize {
+        let list_bytes = self.args.capacity() * size_of::<Vec<u8>>();
+        let sizes = [list_bytes, self.peer.capacity(), self.name.capacity()];
+        self.args.iter().map(Vec::capacity).chain(sizes).map(buffer_bytes).sum()
+    }
+}
+
+/// Returns the memory of a log, without what its entries point to.
+fn list_bytes(log: &VecDeque<CommandLogEntry>) -> usize {
+    buffer_bytes(log.capacity() * size_of::<CommandLogEntry>())
 }
 
 impl CommandCost {
@@ -86,19 +102,37 @@ impl CommandLogs {
         &self.logs[kind as usize]
     }
 
+    #[inline]
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds an entry, and drops the oldest ones beyond `entries_max`, which must not be 0.
     pub(crate) fn add(&mut self, kind: CommandLogKind, entry: CommandLogEntry, entries_max: usize) {
-        self.logs[kind as usize].push_front(entry);
-        self.logs[kind as usize].truncate(entries_max);
+        let log = &mut self.logs[kind as usize];
+        self.bytes -= list_bytes(log);
+        // Dropping first keeps a full log from doubling its capacity.
+        let kept = log.len().min(entries_max - 1);
+        for dropped in log.drain(kept..) {
+            self.bytes -= dropped.memory_bytes();
+        }
+        self.bytes += entry.memory_bytes();
+        log.push_front(entry);
+        self.bytes += list_bytes(log);
     }
 
     pub(crate) fn annotate_newest(&mut self, kind: CommandLogKind, note: &str) {
         if let Some(entry) = self.logs[kind as usize].front_mut() {
+            self.bytes -= entry.memory_bytes();
             entry.args.push(format!("... ({note})").into_bytes());
+            self.bytes += entry.memory_bytes();
         }
     }
 
     pub(crate) fn clear(&mut self, kind: CommandLogKind) {
-        self.logs[kind as usize].clear();
+        let log = std::mem::take(&mut self.logs[kind as usize]);
+        self.bytes -= list_bytes(&log);
+        self.bytes -= log.iter().map(CommandLogEntry::memory_bytes).sum::<usize>();
     }
 
     /// Notes that an entry is to get the address of `client`, which is on this worker.
@@ -118,7 +152,9 @@ impl CommandLogs {
 
     pub(crate) fn name_entry(&mut self, (kind, id): EntryId, known: (String, String)) {
         if let Some(entry) = self.logs[kind as usize].iter_mut().find(|entry| entry.id == id) {
+            self.bytes -= entry.memory_bytes();
             (entry.peer, entry.name) = known;
+            self.bytes += entry.memory_bytes();
         }
     }
 }
@@ -147,6 +183,31 @@ mod tests {
     use ringfort_resp::args::OwnedArgs;
 
     use super::*;
+
+    #[test]
+    fn the_memory_of_a_log_follows_its_entries() {
+        const KIND: CommandLogKind = CommandLogKind::Slow;
+        let mut logs = CommandLogs::default();
+        for id in 0..10 {
+            let entry = CommandLogEntry {
+                id,
+                at_us: 0,
+                value: 0,
+                args: vec![vec![b'x'; 1024]],
+                client: 1,
+                peer: String::new(),
+                name: String::new(),
+            };
+            logs.add(KIND, entry, 4);
+            logs.annotate_newest(KIND, "note");
+            logs.name_entry((KIND, id), ("127.0.0.1:1".to_owned(), "n".repeat(1024)));
+        }
+        let ids: Vec<u64> = logs.entries(KIND).iter().map(|entry| entry.id).collect();
+        assert_eq!(ids, [9, 8, 7, 6]);
+        assert!((4 * 2048..5 * 2048).contains(&logs.memory_bytes()));
+        logs.clear(KIND);
+        assert_eq!(logs.memory_bytes(), 0);
+    }
 
     #[test]
     fn long_commands_are_truncated() {

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ringfort_heap::buffer_bytes;
 use ringfort_sort::ColdSort;
 
 /// The number of samples that the latency monitor keeps per event.
@@ -26,6 +27,13 @@ pub struct LatencyEvent {
 }
 
 impl LatencyMonitor {
+    /// Returns the memory of the samples.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let sample_bytes =
+            |event: &LatencyEvent| event.samples.capacity() * size_of::<(i64, u64)>();
+        self.events.values().map(sample_bytes).map(buffer_bytes).sum()
+    }
+
     /// Adds the latency events of another worker.
     pub fn merge(&mut self, other: &LatencyMonitor) {
         for (name, event) in &other.events {
