@@ -209,7 +209,8 @@ impl<N: Node> Client<N> {
 
     /// Locks `stripes` for the `commands` of a unit that starts again, and repeats their admission.
     /// A unit that has `lost` an attempt on a replica might run for ever, and block the node as a
-    /// new primary. So this fails if the node is promoted during the wait.
+    /// new primary. So this fails if the node is promoted during the wait. It also fails if the
+    /// client's connection has been closed.
     pub(crate) async fn enter_again<'c>(
         &self,
         stripes: NumberSet,
@@ -232,7 +233,9 @@ impl<N: Node> Client<N> {
                 || commands.clone().any(|command| worker.may_write(&command))
         };
         let locked = self.enter_late_if(stripes, must_wait).await?;
-        let admitted = if lost.any() && was_replica && !is_replica() {
+        // A killed client's command that still waits for its locks must never run.
+        let is_closed = !self.caller.is_primary && self.with_connection(|_, _| ()).is_none();
+        let admitted = if is_closed || lost.any() && was_replica && !is_replica() {
             Err(INTERRUPTED)
         } else {
             let worker = self.worker.borrow();

@@ -144,6 +144,28 @@ fn a_busy_script_loses_only_one_attempt_to_a_write() {
     assert_eq!(client.read(), Reply::bulk("2"));
 }
 
+/// Regression: the script started again, and wrote after the reply to CLIENT KILL.
+#[test]
+fn a_script_does_not_start_again_for_a_killed_client() {
+    for server in SERVERS {
+        let node = server.node();
+        let mut admin = node.connect();
+        run_all(&mut admin, &["MSET {b}from 1 {b}to 1"]);
+        let script = HeldScript::start_around(&node, READ_FROM, "redis.call('INCR', KEYS[2])");
+        // The script continues on copies, so its write makes it start again.
+        save(&node);
+        let clients = admin.run("CLIENT LIST").text();
+        let line = clients.lines().find(|line| line.contains("cmd=eval")).unwrap();
+        let id = line.split([' ', '=']).nth(1).unwrap();
+        assert_eq!(admin.call(&["CLIENT", "KILL", "ID", id]), Reply::Integer(1));
+        script.release();
+        eventually("the script is refused", || {
+            admin.run("INFO errorstats").text().contains("errorstat_TRYAGAIN").then_some(())
+        });
+        assert_eq!(admin.run("GET {b}to"), Reply::bulk("1"));
+    }
+}
+
 #[test]
 fn a_client_that_caches_an_old_value_is_told_of_the_change() {
     let [primary, replica] = pair(Server::Ours(4));
