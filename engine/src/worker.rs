@@ -115,6 +115,8 @@ impl<N: Node> Worker<N> {
     pub fn apply_settings(&mut self, of_server: ringfort_server::Settings, settings: Settings) {
         set_cost_limit(of_server.long_command_ns);
         self.server.configure(of_server);
+        // Keys must not be evicted for the entries that a shorter command log has just dropped.
+        self.publish_balances();
         self.settings = settings;
         let old = std::mem::replace(&mut self.keyspace.settings, self.settings.keyspace.clone());
         // These settings come from DEBUG, the role and CLIENT PAUSE, not from the configuration.

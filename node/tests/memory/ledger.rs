@@ -171,6 +171,27 @@ fn command_logs_and_acl_log_count_but_make_no_read_evict() {
     }
 }
 
+/// Regression: a shortened log kept its memory, so all keys were evicted and writes failed.
+#[test]
+fn shortening_the_slow_log_frees_its_memory_before_keys_are_evicted() {
+    for (workers, length) in [(1, "0"), (4, "0"), (4, "10")] {
+        let node = cache(workers).node();
+        let mut client = node.connect();
+        run_all(&mut client, &["DEBUG POPULATE 10000"]);
+        leave_room(&node, 512 * KB);
+        run_all(&mut client, &["CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 10000"]);
+        let overhead_before = account(&mut client, "overhead");
+        for _ in 0..100 {
+            client.pipeline(&vec![vec!["GET", "key"]; 100]);
+        }
+        assert!(account(&mut client, "overhead") > overhead_before + 1024 * KB);
+        config_set(&node, "slowlog-max-len", length);
+        run_all(&mut client, &["SET next write"]);
+        assert!(account(&mut client, "overhead") < overhead_before + 64 * KB);
+        assert_eq!(number(&node, "evicted_keys"), 0);
+    }
+}
+
 #[test]
 fn a_blocked_command_counts_until_it_ends() {
     let node = Start::ringfort(4).option("--maxmemory", "1gb").node();

@@ -60,7 +60,7 @@ async fn len<R: Role>(client: &Client<R>, kind: CommandLogKind) -> Vec<u8> {
 }
 
 async fn reset<R: Role>(client: &Client<R>, kind: CommandLogKind) -> Vec<u8> {
-    let clear = move |worker: &mut R| worker.server_mut().command_logs_mut().clear(kind);
+    let clear = move |worker: &mut R| worker.server_mut().command_logs_mut().shrink(kind, 0);
     on_all_workers(&client.worker, clear).await;
     client.reply(|reply| reply.ok())
 }

@@ -31,7 +31,7 @@ use crate::state::shared::ServerShared;
 use crate::state::stalled::StalledClients;
 use crate::state::targets::Targets;
 use crate::state::time_budget::TimeBudget;
-use crate::stats::command_log::CommandLogs;
+use crate::stats::command_log::{CommandLogKind, CommandLogs};
 use crate::stats::command_stats::CommandStats;
 use crate::stats::counters::{Meter, ServerStats};
 use crate::stats::latency::LatencyMonitor;
@@ -166,6 +166,9 @@ impl<R: Service> Server<R> {
                 .for_each(|connection| connection.session_mut().caller.is_import_source = false);
         }
         self.connections.set_charging(settings.maxmemory_bytes > 0);
+        for kind in CommandLogKind::ALL {
+            self.command_logs.shrink(kind, settings.command_log(kind).entries_max);
+        }
         self.slow_ns_min = settings.slow_ns_min();
         self.settings = settings;
         self.measure_commands(self.measures_commands);

@@ -183,5 +183,7 @@ impl Log {
         for dropped in self.entries.drain(kept..) {
             self.entry_bytes -= dropped.memory_bytes();
         }
+        // The limit may have been lowered. The next entry needs room before the oldest is dropped.
+        self.entries.shrink_to(entries_max.saturating_add(1));
     }
 }

@@ -14,6 +14,10 @@ pub enum CommandLogKind {
     LargeReply,
 }
 
+impl CommandLogKind {
+    pub(crate) const ALL: [CommandLogKind; 3] = [Self::Slow, Self::LargeRequest, Self::LargeReply];
+}
+
 /// Which commands enter one command log, and how many it keeps.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandLogLimits {
@@ -109,16 +113,30 @@ impl CommandLogs {
 
     /// Adds an entry, and drops the oldest ones beyond `entries_max`, which must not be 0.
     pub(crate) fn add(&mut self, kind: CommandLogKind, entry: CommandLogEntry, entries_max: usize) {
+        // Dropping first keeps a full log from doubling its capacity.
+        self.drop_oldest(kind, entries_max - 1);
         let log = &mut self.logs[kind as usize];
         self.bytes -= list_bytes(log);
-        // Dropping first keeps a full log from doubling its capacity.
-        let kept = log.len().min(entries_max - 1);
-        for dropped in log.drain(kept..) {
-            self.bytes -= dropped.memory_bytes();
-        }
         self.bytes += entry.memory_bytes();
         log.push_front(entry);
         self.bytes += list_bytes(log);
+    }
+
+    /// Drops the oldest entries beyond `entries_max`, and frees the room that they had in the list.
+    pub(crate) fn shrink(&mut self, kind: CommandLogKind, entries_max: usize) {
+        self.drop_oldest(kind, entries_max);
+        let log = &mut self.logs[kind as usize];
+        self.bytes -= list_bytes(log);
+        log.shrink_to(entries_max);
+        self.bytes += list_bytes(log);
+    }
+
+    fn drop_oldest(&mut self, kind: CommandLogKind, entries_max: usize) {
+        let log = &mut self.logs[kind as usize];
+        let kept = log.len().min(entries_max);
+        for dropped in log.drain(kept..) {
+            self.bytes -= dropped.memory_bytes();
+        }
     }
 
     pub(crate) fn annotate_newest(&mut self, kind: CommandLogKind, note: &str) {
@@ -127,12 +145,6 @@ impl CommandLogs {
             entry.args.push(format!("... ({note})").into_bytes());
             self.bytes += entry.memory_bytes();
         }
-    }
-
-    pub(crate) fn clear(&mut self, kind: CommandLogKind) {
-        let log = std::mem::take(&mut self.logs[kind as usize]);
-        self.bytes -= list_bytes(&log);
-        self.bytes -= log.iter().map(CommandLogEntry::memory_bytes).sum::<usize>();
     }
 
     /// Notes that an entry is to get the address of `client`, which is on this worker.
@@ -205,7 +217,9 @@ mod tests {
         let ids: Vec<u64> = logs.entries(KIND).iter().map(|entry| entry.id).collect();
         assert_eq!(ids, [9, 8, 7, 6]);
         assert!((4 * 2048..5 * 2048).contains(&logs.memory_bytes()));
-        logs.clear(KIND);
+        logs.shrink(KIND, 1);
+        assert!((2048..2 * 2048).contains(&logs.memory_bytes()));
+        logs.shrink(KIND, 0);
         assert_eq!(logs.memory_bytes(), 0);
     }
 
