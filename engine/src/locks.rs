@@ -417,8 +417,10 @@ impl<N: Node> Worker<N> {
             self.stripe_waits_mut().priority = round.priority_of(&place);
             let retry = Retry::of(&place, self.server().now().mono_us);
             self.stripe_waits_mut().retry = retry;
-            let would_fail =
-                round.would_fail(&place, self.keyspace().lock_set()) && !retry.is_starving;
+            // A client gets BUSY only from an attempt, so none is skipped behind a busy script.
+            let would_fail = round.would_fail(&place, self.keyspace().lock_set())
+                && !retry.is_starving
+                && self.busy_error_for(place.stripes()).is_none();
             let still_waiting = match request {
                 request if would_fail => Some(request),
                 Request::Connection(index) => self.retry_connection(index, &mut place),

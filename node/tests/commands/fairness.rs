@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
-use crate::common::long_running::{first_error, kill_script, start_endless_script};
+use crate::common::long_running::{kill_script, start_endless_script};
 use crate::common::replication::{
     Server, Stopped, assert_same_data, config_set, number, replica_of,
 };
@@ -234,7 +234,7 @@ fn a_blocked_client_keeps_its_turn_while_its_other_key_is_locked() {
 }
 
 /// Regression: a blocked client keeps its element while a busy script holds its destination. Other
-/// commands on the list get BUSY meanwhile.
+/// commands on the list get BUSY meanwhile, even those that were waiting before it became busy.
 #[test]
 fn a_blocked_client_keeps_its_turn_behind_a_busy_script() {
     for workers in [1, 4] {
@@ -247,8 +247,13 @@ fn a_blocked_client_keeps_its_turn_behind_a_busy_script() {
         script.send(b"LPOP list\r\n");
         assert_eq!(pusher.run("RPUSH list element"), Reply::Integer(1));
 
+        let lock_waits = number(&node, "claim_waits");
+        pusher.send(b"LLEN list\r\n");
+        eventually("LLEN waits", || (number(&node, "claim_waits") > lock_waits).then_some(()));
+
         config_set(&node, "busy-reply-threshold", "1");
-        assert!(first_error(&mut pusher, "LLEN list").starts_with("BUSY"));
+        assert!(pusher.read().error().starts_with("BUSY"));
+        assert!(pusher.run("LLEN list").error().starts_with("BUSY"));
         assert_eq!(pusher.run("GET unrelated"), Reply::NullBulk);
         kill_script(&node);
         assert!(script.read().is_error());
