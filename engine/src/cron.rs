@@ -35,7 +35,7 @@ pub struct CronState {
     pub(crate) unreported_memory: Option<Ledger>,
     /// The worker's number of changes when it last considered evicting in the background.
     pub(crate) checked_changes: u64,
-    /// The memory of the indexes at the last sum for that purpose.
+    /// The least memory that the indexes have had in a sum since then.
     pub(crate) checked_index_bytes: u64,
     next_ticket_stripe: usize,
 }

@@ -133,7 +133,11 @@ impl<N: Node> Worker<N> {
     /// Returns the node's balances, and keeps them for [`Node::on_memory_accounted`].
     fn read_ledger(&mut self) -> Ledger {
         let ledger = self.ledger();
-        self.cron_mut().unreported_memory = Some(ledger);
+        let cron = self.cron_mut();
+        cron.unreported_memory = Some(ledger);
+        // Eviction lowers this balance by an estimate. If an index frees less, that must count as
+        // growth, even if it is corrected before the next check.
+        cron.checked_index_bytes = cron.checked_index_bytes.min(ledger.indexes);
         ledger
     }
 
