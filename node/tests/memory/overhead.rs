@@ -189,6 +189,12 @@ fn delayed_writes_evict_no_keys() {
         (number(&node, "master_repl_offset") > 64 << 20).then_some(())
     });
 
+    // A worker notices the backpressure only after an iteration in which it has written.
+    send_on_all(&mut clients, &["SET", "key", "small"], 1);
+    eventually("every worker has had a write", || {
+        let writers = client.run("CLIENT LIST").text().matches("cmd=set ").count();
+        (writers > clients.len()).then_some(())
+    });
     send_on_all(&mut clients, &["SET", "key", &"v".repeat(10 * KB)], 6);
     eventually("the input is buffered", || {
         (number(&node, "mem_clients_normal") > 11 << 20).then_some(())
@@ -196,7 +202,7 @@ fn delayed_writes_evict_no_keys() {
     assert!(number(&node, "replication_throttled_writes") > 0);
     config_set(&node, "maxmemory", "11mb");
     InjectedDiskFault::SyncHangs.end(&node);
-    read_on_all(&mut clients, 6);
+    read_on_all(&mut clients, 7);
     assert_eq!(node.info("evicted_keys"), "0");
 }
 
