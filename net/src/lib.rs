@@ -7,8 +7,7 @@
 //! the mailboxes and the parked flags. Blocking work runs on other threads ([`blocking`],
 //! [`files`]), and so do TLS handshakes ([`handshaker`]).
 //!
-//! Not in this crate: commands, slots, roles, and any use of `glommio::net`, with which the server
-//! was half as fast as Redis.
+//! Not in this crate: commands, slots and roles.
 
 pub mod blocking;
 pub mod clock;
@@ -19,7 +18,7 @@ mod driver;
 pub mod files;
 pub mod handshaker;
 pub mod listen;
-pub mod locked_memory;
+mod locked_memory;
 pub mod mailbox;
 pub mod os_error;
 pub mod park;

@@ -15,7 +15,7 @@ pub(crate) const HOW_TO_RAISE: &str = "Raise it with ulimit -l, LimitMEMLOCK= in
     --ulimit memlock=-1 for a container";
 
 /// Returns the locked memory limit in bytes, or `None` if it is unlimited.
-pub fn limit() -> Option<u64> {
+fn limit() -> Option<u64> {
     getrlimit(Resource::Memlock).current
 }
 

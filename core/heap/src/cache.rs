@@ -26,11 +26,6 @@ const EXTRA_BYTES_MAX: usize = 96 << 10;
 const EXTENT_BYTES_MAX: usize = 64 << 10;
 const EXTENTS: usize = 4;
 
-/// A block of this size is aligned for direct I/O; see the crate's documentation. Aligning other
-/// sizes would leave gaps between values.
-const IO_BUFFER_BYTES: usize = 256 << 10;
-const IO_BUFFER_ALIGN: usize = 4096;
-
 #[derive(Clone, Copy)]
 struct Bin {
     list: FreeList,
@@ -148,8 +143,7 @@ impl Cache {
     #[inline(never)]
     fn allocate_extent(&self, layout: Layout) -> Option<NonNull<u8>> {
         let bytes = allocated_bytes(layout);
-        let align_min = if bytes == IO_BUFFER_BYTES { IO_BUFFER_ALIGN } else { STEP };
-        let align = layout.align().max(align_min);
+        let align = layout.align().max(STEP);
         let mut cached = self.extents.get();
         let fits = |&(start, size): &(usize, usize)| size == bytes && start.is_multiple_of(align);
         let Some(index) = cached.iter().position(fits) else {

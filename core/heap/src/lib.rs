@@ -16,9 +16,6 @@
 //!
 //! Blocks have no header, because Rust passes the size to `dealloc`. The heap's own indexes are
 //! ordinary collections in mimalloc's memory.
-//!
-//! A block of exactly 256 KiB is aligned to 4 KiB, whatever its layout. Snapshots rely on that for
-//! direct I/O, because glommio takes its buffers as `Vec<u8>`, which cannot request an alignment.
 
 #![cfg_attr(feature = "sanitize", allow(dead_code, unused_imports))]
 

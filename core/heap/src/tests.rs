@@ -200,13 +200,3 @@ fn one_pass_of_defragmentation_empties_sparse_slabs() {
         assert!(values.iter().all(|value| is_intact(value)));
     });
 }
-
-/// Regression: a file writer's buffer is aligned for direct I/O, whatever was allocated before it.
-#[test]
-fn io_buffers_are_aligned_for_direct_io() {
-    let _turn = exclusive();
-    let pairs = [1, 2, 3, 4].map(|n| (value(300_000 + 16 * n, 1), vec![1u8; 256 << 10]));
-    for (_, buffer) in &pairs {
-        assert_eq!(buffer.as_ptr().addr() % 4096, 0);
-    }
-}

@@ -27,8 +27,6 @@ pub struct Drivers {
     backend: Backend,
     /// Why [`Backend::Auto`] fell back to epoll.
     fallback: OnceLock<RingError>,
-    /// Why [`Backend::Auto`] fell back to blocking writes for files.
-    file_fallback: OnceLock<String>,
     all_have_tried: Barrier,
 }
 
@@ -37,12 +35,8 @@ impl Drivers {
     /// [`Sockets::open`](crate::Sockets::open) once. Fails if `backend` demands io_uring and it is
     /// unavailable.
     pub fn select(backend: Backend, threads: usize) -> Result<Drivers, RingError> {
-        let drivers = Drivers {
-            backend,
-            fallback: OnceLock::new(),
-            file_fallback: OnceLock::new(),
-            all_have_tried: Barrier::new(threads),
-        };
+        let drivers =
+            Drivers { backend, fallback: OnceLock::new(), all_have_tried: Barrier::new(threads) };
         if drivers.uses_io_uring() {
             uring::probe().or_else(|error| drivers.fall_back(error))?;
         }
@@ -57,11 +51,7 @@ impl Drivers {
     /// Returns a line for the log if [`Backend::Auto`] had to do without io_uring. It gives the
     /// reason and the remedy.
     pub fn fallback_notice(&self) -> Option<String> {
-        match (self.fallback.get(), self.file_fallback.get()) {
-            (Some(reason), _) => Some(format!("Using epoll instead of io_uring: {reason}")),
-            (None, Some(reason)) => Some(format!("Writing files without io_uring: {reason}")),
-            (None, None) => None,
-        }
+        self.fallback.get().map(|reason| format!("Using epoll instead of io_uring: {reason}"))
     }
 
     /// Creates the current thread's driver. Blocks until all threads have called it.
@@ -87,16 +77,6 @@ impl Drivers {
 
     pub(crate) fn uses_io_uring(&self) -> bool {
         self.backend != Backend::Epoll && self.fallback.get().is_none()
-    }
-
-    /// Records why files cannot be written through io_uring. Returns `reason` as an error if the
-    /// user demands io_uring.
-    pub(crate) fn fall_back_for_files(&self, reason: String) -> Result<(), String> {
-        if self.backend != Backend::Auto {
-            return Err(reason);
-        }
-        let _ = self.file_fallback.set(reason);
-        Ok(())
     }
 
     /// Switches to epoll because of `error`, or returns it if the user demands io_uring.

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
 
@@ -17,10 +16,9 @@ pub(super) struct BlockingWriter {
 }
 
 impl BlockingWriter {
-    /// Creates the file, or truncates an existing one.
-    pub(super) fn create(path: &Path) -> io::Result<BlockingWriter> {
-        let file = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
-        Ok(BlockingWriter { file, bytes_since_writeback: 0 })
+    pub(super) fn new(file: File) -> BlockingWriter {
+        let file = BufWriter::with_capacity(BUFFER_BYTES, file);
+        BlockingWriter { file, bytes_since_writeback: 0 }
     }
 
     pub(super) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {

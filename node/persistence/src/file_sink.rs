@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use ringfort_config::disk::rename;
 use ringfort_net::files::FileSystem;
 use ringfort_process::temporary_files;
+use ringfort_server::warning;
 
 use crate::{Context, PersistenceError};
 
@@ -121,7 +122,9 @@ async fn write_whole(
     /// The maximum number of buffers written to the file between two progress reports to the
     /// worker.
     const PIECES_MAX: usize = 32;
-    let mut writer = files.create(temporary).await?;
+    let mut writer = files.create(temporary, |reason| {
+        warning!("Writing {} without io_uring: {reason}", path.display());
+    })?;
     let mut written_bytes = 0;
     let mut taken = taken.ready_chunks(PIECES_MAX);
     while let Some(pieces) = taken.next().await {
@@ -130,7 +133,7 @@ async fn write_whole(
         for piece in pieces {
             match piece {
                 WriterMessage::Bytes(piece) => {
-                    writer.write_all(&piece).await?;
+                    writer.write_all(&piece)?;
                     written_bytes += piece.len() as u64;
                     written.push(piece);
                 }
@@ -139,7 +142,7 @@ async fn write_whole(
         }
         let _ = notify.unbounded_send(WriterEvent::Written(written));
         if is_last {
-            writer.close().await?;
+            writer.close()?;
             rename(temporary, path)?;
             return Ok(written_bytes);
         }

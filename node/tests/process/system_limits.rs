@@ -72,48 +72,44 @@ fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
     check_explained_once(&node.log());
 }
 
-/// Regression: glommio's panic aborted the node if the locked memory ran out just after the node's
-/// own probe, as it can when many nodes of a user start together.
+/// Regression: a node saves, and says why it has no ring for that, if the locked memory runs out
+/// after the workers have started, as it can when many nodes of a user start together.
 #[test]
-fn a_node_survives_running_out_of_locked_memory_while_its_file_thread_starts() {
-    let start = |backend| {
+fn a_node_saves_without_memory_for_the_ring_of_its_file() {
+    for backend in ["auto", "io_uring"] {
         let start = Start::ringfort(2).option("--io-backend", backend);
         // The remedy needs a finite limit. Root stays exempt, so other tests keep their share of it.
         let start = start.through(&["prlimit", "--memlock=8388608:8388608"]);
         let start = start.through(&["env", "ONLY_THREAD=ringfort-files"]);
-        with_preloaded(start, "process/no_ring_memory.c")
-    };
-    let mut node = start("auto").node();
-    assert_eq!(node.connect().run("SAVE").text(), "OK");
-    assert_eq!(node.info("multiplexing_api"), "io_uring");
-    check_explained_once(&node.log());
-    node.signal(15);
-    assert!(node.wait().success(), "{}", node.log());
-
-    let (status, log) = start("io_uring").refused();
-    assert_eq!(status.code(), Some(1), "{log}");
-    check_explained_once(&log);
+        let mut node = with_preloaded(start, "process/no_ring_memory.c").node();
+        assert_eq!(node.connect().run("SAVE").text(), "OK");
+        assert_eq!(node.info("multiplexing_api"), "io_uring");
+        check_explained_once(&node.log());
+        node.signal(15);
+        assert!(node.wait().success(), "{}", node.log());
+    }
 }
 
-/// Regression: the message was glommio's, which blames the kernel's version.
+/// Regression: the message gives the system's error, and does not blame the kernel's version.
 #[test]
 fn a_file_thread_without_a_descriptor_for_its_ring_says_so() {
     let errno = format!("RING_ERRNO={}", libc::EMFILE);
     let start = Start::ringfort(2).option("--io-backend", "io_uring");
     let start = start.through(&["env", "ONLY_THREAD=ringfort-files", &errno]);
-    let (status, log) = with_preloaded(start, "process/no_ring_memory.c").refused();
-    assert_eq!(status.code(), Some(1), "{log}");
+    let node = with_preloaded(start, "process/no_ring_memory.c").node();
+    assert_eq!(node.connect().run("SAVE").text(), "OK");
+    let log = node.log();
     assert!(log.contains(&format!("(os error {})", libc::EMFILE)), "{log}");
     assert!(!log.contains("too old"), "{log}");
 }
 
-/// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the
-/// kernel.
+/// The workers' rings exceed this limit if the kernel counts them.
 #[test]
 fn a_node_with_64_kib_of_locked_memory_starts_and_saves() {
     let node = with_locked_memory(4, 64 << 10, "auto").node();
+    let remedies = node.log().matches("ulimit -l").count();
+    assert_eq!(remedies, usize::from(rings_are_locked_memory()), "{}", node.log());
     assert_eq!(node.connect().run("SAVE").text(), "OK");
-    assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
 }
 
 /// Starts the server with the open file limits `SOFT:HARD`, and no privilege to raise the hard one.
