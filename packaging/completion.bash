@@ -25,7 +25,7 @@ _ringfort() {
   else
     case $prev in
       --dir | --tls-ca-cert-dir) _filedir -d; return ;;
-      --*file | --include | --unixsocket | proxy) _filedir; return ;;
+      --*file | --include | --unixsocket | proxy | sentinel) _filedir; return ;;
       --appendfsync) choices='always everysec no' ;;
       --appendonly | --cluster-enabled | --daemonize | --protected-mode | --tls-cluster | --tls-replication) choices='yes no' ;;
       --backend) choices='cluster server group ring reads eject sentinels auth sentinel-auth timeout connections' ;;
@@ -37,7 +37,7 @@ _ringfort() {
       *)
         [[ $cword -eq 1 ]] || return
         _filedir
-        [[ $1 == *-sentinel ]] || choices='backup check cluster import proxy restore' ;;
+        [[ $1 == *-sentinel ]] || choices='backup check cluster help import proxy restore sentinel version' ;;
     esac
   fi
   mapfile -t -O "${#COMPREPLY[@]}" COMPREPLY < <(compgen -W "$choices" -- "$cur")

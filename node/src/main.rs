@@ -19,13 +19,20 @@ fn main() -> ExitCode {
         std::process::abort();
     }));
     ringfort_commands::modules::register_types();
-    if let Some(code) = ringfort_check::run(std::env::args_os()) {
+    let args = match ringfort_config::expand_subcommand(std::env::args_os()) {
+        Ok(args) => args,
+        Err(error) => {
+            eprintln!("{error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    if let Some(code) = ringfort_check::run(args.iter().cloned()) {
         return code;
     }
-    if let Some(code) = ringfort_tools::run(std::env::args_os()) {
+    if let Some(code) = ringfort_tools::run(args.iter().cloned()) {
         return code;
     }
-    match ringfort_config::from_args(std::env::args_os()) {
+    match ringfort_config::from_args(args) {
         Err(error) => {
             eprint!("{error}");
             ExitCode::FAILURE

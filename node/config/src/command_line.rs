@@ -30,11 +30,12 @@ Ringfort is a multi-threaded, Redis-compatible in-memory data store. It runs sta
 replicas, or in a cluster. The same binary also runs as a sentinel or a proxy.
 
 Usage: ringfort [/path/to/redis.conf] [--option value ...] [-]
+       ringfort sentinel /path/to/sentinel.conf [--option value ...]
        ringfort /path/to/sentinel.conf --sentinel
        ringfort proxy [/path/to/proxy.conf] [--option value ...]
        ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
        ringfort cluster | import | backup | restore | pod ...
-       ringfort --version | --help
+       ringfort help [SUBCOMMAND] | version | --help | --version
 
 Every configuration directive is also an option. Options override the file. The argument - reads
 directives from standard input.

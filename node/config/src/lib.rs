@@ -22,6 +22,7 @@ mod rewrite;
 pub mod scratch;
 mod serving;
 mod setting;
+mod subcommands;
 mod table;
 mod tls;
 mod users;
@@ -39,6 +40,7 @@ pub use rewrite::{RewriteError, rewrite_sentinel};
 use ringfort_acl::Users;
 use ringfort_commands::table::Renames;
 pub use setting::*;
+pub use subcommands::expand_subcommand;
 pub use table::is_for_data_nodes;
 
 /// The values of all directives, grouped by topic.

@@ -3,5 +3,6 @@
 mod io_backend;
 mod log_lines;
 mod startup_and_shutdown;
+mod subcommands;
 mod system_limits;
 mod unrelated_files;
