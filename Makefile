@@ -190,26 +190,26 @@ sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes
 	PRIMARIES=$(PRIMARIES) $(CARGO) test --profile dist -p ringfort-cluster --lib a_thousand_nodes -- --ignored --nocapture --test-threads 1
 
 sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
-	$(SIMULATE) -p ringfort-data --lib every_seed_passes -- --nocapture
+	$(SIMULATE) -p ringfort-simulator every_seed_passes -- --nocapture
 
 sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
-	$(SIMULATE) -p ringfort-data --lib every_replica_set_passes -- --nocapture
+	$(SIMULATE) -p ringfort-simulator every_replica_set_passes -- --nocapture
 
 sim-cluster-nodes: ## the same for real nodes in cluster mode, with slot migrations and failovers
-	$(SIMULATE) -p ringfort-data --lib every_cluster_passes -- --nocapture
+	$(SIMULATE) -p ringfort-simulator every_cluster_passes -- --nocapture
 
 sim-handover: SEEDS = 984
 sim-handover: ## the same for a migration between synchronous shards, with each failure at each step
-	$(SIMULATE) -p ringfort-data --lib every_handover_passes -- --nocapture
+	$(SIMULATE) -p ringfort-simulator every_handover_passes -- --nocapture
 
 sim-busy: ## the same for failovers and migrations during which one node is busy
-	$(SIMULATE) -p ringfort-data --lib every_busy_fleet_passes -- --nocapture
+	$(SIMULATE) -p ringfort-simulator every_busy_fleet_passes -- --nocapture
 
 sim-tier: ## the same for nodes, replica sets and clusters whose tier takes every value at once
-	$(SIMULATE) -p ringfort-data --lib with_a_tier -- --nocapture
+	$(SIMULATE) -p ringfort-simulator with_a_tier -- --nocapture
 
 sim-sentinel-nodes: ## the same for real synchronous members under a sentinel
-	$(SIMULATE) -p ringfort-data --lib every_watched_shard_passes -- --nocapture
+	$(SIMULATE) -p ringfort-simulator every_watched_shard_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
 	$(SIMULATE) -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1

@@ -17,8 +17,8 @@ mod search;
 mod settings;
 mod shared;
 mod shutdown;
-#[cfg(test)]
-mod simulation;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod start;
 mod throttle;
 mod tier;
@@ -28,8 +28,3 @@ mod worker;
 pub use commands::check_stored;
 pub use start::{serve, validate_workers};
 pub use tier::examine_tier;
-
-// The unit tests use the same allocator as the binary.
-#[cfg(test)]
-#[global_allocator]
-static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;

@@ -161,7 +161,7 @@ fn start(
 }
 
 /// Sets the node's role. Call it before any worker runs.
-pub(super) fn set_initial_role(shared: &DataShared) {
+pub fn set_initial_role(shared: &DataShared) {
     let config = shared.config.current();
     if let Some((host, port)) = &config.replication.replicaof.0 {
         begin_as_replica(&shared.replication, host.to_string(), *port);
@@ -171,7 +171,7 @@ pub(super) fn set_initial_role(shared: &DataShared) {
 
 /// Creates a worker on the current thread. With `loaded`, it loads the saved data and sends the
 /// result there.
-pub(super) fn create_worker(
+pub fn create_worker(
     shared: Arc<DataShared>,
     sockets: Sockets,
     mailbox: Mailbox<Message>,
@@ -214,7 +214,7 @@ fn start_control(shared: Arc<DataShared>, member: ringfort_control::Member) -> S
     })
 }
 
-pub(super) fn create_control(
+pub fn create_control(
     shared: &Arc<DataShared>,
     sockets: Sockets,
     mailbox: Mailbox<Message>,

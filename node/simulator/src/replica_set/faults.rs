@@ -1,9 +1,9 @@
 //! The faults and administrative commands of a run, and the repair at its end.
 
 use super::Run;
-use crate::simulation::fleet::{run_for, trace};
-use crate::simulation::host::{Disk, port_of};
-use crate::simulation::node::now_us;
+use crate::fleet::{run_for, trace};
+use crate::host::{Disk, port_of};
+use crate::node::now_us;
 use ringfort_server::holds::Cause;
 
 /// The longest that a host stays down, or its disk or a link stays faulty.

@@ -7,7 +7,7 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 
 use super::Run;
-use crate::simulation::resp::Frame;
+use crate::resp::Frame;
 
 /// The streams from one primary to its replicas, since a moment at which all were complete.
 pub struct Deliveries {

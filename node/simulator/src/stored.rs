@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use ringfort_core::propagation::recreate;
+use ringfort_data::simulation::Worker;
 use ringfort_replication::rdb::{RdbItem, Reader};
 use ringfort_resp::Protocol;
 use ringfort_search::budget::Budget;
@@ -20,7 +21,6 @@ use super::history::units_in;
 use super::model::Model;
 use super::resp::{Frame, Words, words};
 use super::workload::query;
-use crate::worker::Worker;
 
 pub fn add_entry(model: &mut Model, database: usize, entry: EntryRef) {
     assert!(!model.database(database).has(entry.key()), "a key is stored twice");

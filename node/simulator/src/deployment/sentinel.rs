@@ -15,10 +15,10 @@ use ringfort_simulation::Partitions;
 use super::cluster::TAGS;
 use super::counter::Counter;
 use super::{Mode, Run};
-use crate::simulation::Random;
-use crate::simulation::fleet::{Fleet, run_for, trace};
-use crate::simulation::host::{FIRST_PORT, port_of};
-use crate::simulation::node::{Node, now_us};
+use crate::Random;
+use crate::fleet::{Fleet, run_for, trace};
+use crate::host::{FIRST_PORT, port_of};
+use crate::node::{Node, now_us};
 
 const SHARDS: [Range<usize>; 1] = [Range { start: 0, end: 3 }];
 

@@ -16,11 +16,11 @@ use super::cluster::TAGS;
 use super::load::{BusyNode, Load};
 use super::request::Request;
 use super::{Mode, Run};
-use crate::simulation::Random;
-use crate::simulation::fleet::run_for;
-use crate::simulation::host::port_of;
-use crate::simulation::node::{HAS_TIER, now_us};
-use crate::simulation::resp::Frame;
+use crate::Random;
+use crate::fleet::run_for;
+use crate::host::port_of;
+use crate::node::{HAS_TIER, now_us};
+use crate::resp::Frame;
 
 pub const CASES: u64 = (EVENTS.len() * Load::ALL.len()) as u64;
 

@@ -6,11 +6,11 @@ use ringfort_resp::slot::{Slot, slot_of};
 use super::cluster::TAGS;
 use super::request::Request;
 use super::{Mode, Run};
-use crate::simulation::Random;
-use crate::simulation::fleet::run_for;
-use crate::simulation::host::Disk;
-use crate::simulation::node::now_us;
-use crate::simulation::resp::Frame;
+use crate::Random;
+use crate::fleet::run_for;
+use crate::host::Disk;
+use crate::node::now_us;
+use crate::resp::Frame;
 
 /// The first primaries of the two shards with keys, and of the third.
 const SOURCE: usize = 0;

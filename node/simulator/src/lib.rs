@@ -18,6 +18,8 @@
 //! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
 //! one.
 
+#![cfg(test)]
+
 mod client;
 mod deployment;
 mod directory;
@@ -42,6 +44,10 @@ use std::process::Command;
 
 use ringfort_simulation::{Xorshift as Random, env_number, run_seeds_on};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The nodes count their memory with the binary's allocator.
+#[global_allocator]
+static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
 
 /// The number of tests that share the seeds.
 const PARTS: u64 = 4;
@@ -94,7 +100,7 @@ fn run_in_child(kind: Kind, seed: u64, is_traced: bool) -> Result<String, String
     run_ignored_test("child_process", CHILD_SEED, &value, PASSED)
 }
 
-/// Runs a test of this module in a child process with one more environment variable. The result is
+/// Runs a test of this crate in a child process with one more environment variable. The result is
 /// its trace, which must contain `passed`.
 fn run_ignored_test(
     name: &str,
@@ -102,9 +108,8 @@ fn run_ignored_test(
     value: &str,
     passed: &str,
 ) -> Result<String, String> {
-    let module = module_path!().split_once("::").expect("a crate and a module").1;
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args([&format!("{module}::{name}"), "--exact", "--ignored", "--nocapture"]);
+    child.args([name, "--exact", "--ignored", "--nocapture"]);
     // Otherwise the harness has a second thread, whose allocations race with the node's start.
     child.args(["--test-threads", "1"]);
     let output = child.env(variable, value).output().unwrap();

@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use ringfort_net::simulation::PipeId;
 
-use crate::simulation::node::{Node, now_us};
-use crate::simulation::resp::{Frame, encode, words};
+use crate::node::{Node, now_us};
+use crate::resp::{Frame, encode, words};
 
 /// The time after which a client abandons a request.
 const REQUEST_US_MAX: u64 = 2_000_000;

@@ -1,9 +1,9 @@
 //! The faults of a shard: those of an episode, and those that never heal.
 
 use super::{Mode, Run};
-use crate::simulation::fleet::trace;
-use crate::simulation::host::Disk;
-use crate::simulation::node::now_us;
+use crate::fleet::trace;
+use crate::host::Disk;
+use crate::node::now_us;
 
 /// The time in which a majority must serve again after a lasting fault. An idle replica counts as
 /// connected for three seconds, each failure timeout is one second, and full syncs are slow.

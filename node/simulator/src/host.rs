@@ -14,8 +14,8 @@ use ringfort_net::simulation::{self, Devices, Network, PipeId};
 use ringfort_persistence::append_only::Appender;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use crate::simulation::Random;
-use crate::simulation::node::Node;
+use crate::Random;
+use crate::node::Node;
 
 /// The port of host 0. The others follow.
 pub const FIRST_PORT: u16 = 7000;

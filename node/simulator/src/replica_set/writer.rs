@@ -1,11 +1,11 @@
 //! A client that writes to a primary in bursts, without checking the replies.
 
-use crate::simulation::Random;
-use crate::simulation::client::Client;
-use crate::simulation::node::Node;
-use crate::simulation::replica_set::histories::Branch;
-use crate::simulation::resp::{Frame, words};
-use crate::simulation::workload::{Features, Operation, Workload, define};
+use crate::Random;
+use crate::client::Client;
+use crate::node::Node;
+use crate::replica_set::histories::Branch;
+use crate::resp::{Frame, words};
+use crate::workload::{Features, Operation, Workload, define};
 
 /// The number of keys that make a full sync long enough for faults to hit it.
 const BULK_KEYS: usize = 50;

@@ -10,10 +10,10 @@ use ringfort_resp::slot::{Slot, slot_of};
 
 use super::counter::Counter;
 use super::{Mode, Run, Victims};
-use crate::simulation::Random;
-use crate::simulation::fleet::run_for;
-use crate::simulation::host::port_of;
-use crate::simulation::resp::Frame;
+use crate::Random;
+use crate::fleet::run_for;
+use crate::host::port_of;
+use crate::resp::Frame;
 
 /// The hosts of each shard. The last one has no keys, and completes the majority.
 const SHARDS: [Range<usize>; 3] = [0..3, 3..6, 6..7];

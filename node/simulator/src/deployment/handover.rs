@@ -10,10 +10,10 @@ use ringfort_resp::slot::{Slot, slot_of};
 use super::cluster::TAGS;
 use super::request::Request;
 use super::{Mode, Run};
-use crate::simulation::Random;
-use crate::simulation::fleet::{run_for, trace};
-use crate::simulation::node::now_us;
-use crate::simulation::resp::Frame;
+use crate::Random;
+use crate::fleet::{run_for, trace};
+use crate::node::now_us;
+use crate::resp::Frame;
 
 /// A migration changes the nodes' states at most this often. It has no common factor with the number
 /// of failures.

@@ -2,11 +2,11 @@
 //! length of a list, because RPUSH can be a long command.
 
 use super::request::Request;
-use crate::simulation::Random;
-use crate::simulation::fleet::Fleet;
-use crate::simulation::host::FIRST_PORT;
-use crate::simulation::node::now_us;
-use crate::simulation::resp::Frame;
+use crate::Random;
+use crate::fleet::Fleet;
+use crate::host::FIRST_PORT;
+use crate::node::now_us;
+use crate::resp::Frame;
 
 const FILLER_BYTES: usize = 8000;
 

@@ -14,9 +14,9 @@ use std::hint::black_box;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 
+use ringfort_data::simulation::{DataShared, create_worker, worker_loop};
 use ringfort_net::simulation::{self, Network, PipeId};
 use ringfort_net::{Mailbox, mesh};
-use ringfort_server::reactor::EventLoop;
 use ringfort_server::{Message, listeners};
 
 use self::workloads::{SET, WORKLOADS, Workload};
@@ -24,8 +24,6 @@ use super::directory::Directory;
 use super::node::{create_shared, now_us};
 use super::resp::{Frame, Words, encode, words};
 use super::{Random, run_ignored_test};
-use crate::shared::DataShared;
-use crate::start::create_worker;
 
 /// The workload and the number of workers of a counted process.
 const VARIABLE: &str = "RINGFORT_LOCKSTEP";
@@ -95,7 +93,7 @@ fn run_worker(
     let loaded = (mailbox.worker() == 0).then_some(loaded);
     let sockets = network.add_worker(listeners::PLAIN);
     let worker = create_worker(shared, sockets, mailbox, None, loaded);
-    let mut event_loop = EventLoop::new(worker.clone()).unwrap();
+    let mut iterate = worker_loop(worker.clone());
     let [client, listener] = [(); 2].map(|()| {
         let (pipe, socket) = network.dial();
         worker.borrow_mut().server_mut().keep_connection(socket.into());
@@ -107,10 +105,10 @@ fn run_worker(
     let interrupted = Rc::clone(&seat);
     simulation::on_preemption(move || interrupted.borrow_mut().before_unlock());
     while seat.borrow_mut().begin_turn(true) {
-        assert!(event_loop.iterate().unwrap().is_continue());
+        assert!(iterate());
         seat.borrow_mut().end_turn();
     }
-    std::mem::forget((event_loop, seat));
+    std::mem::forget((iterate, seat));
 }
 
 impl Seat {

@@ -14,6 +14,10 @@ use std::task::{Context, Wake, Waker};
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_config::{ConfigSource, Loader};
 use ringfort_control::{Member, SlotMap};
+use ringfort_data::simulation::{
+    Control, DataShared, Iterate, Worker, control_loop, create_control, create_worker,
+    set_initial_role, worker_loop,
+};
 use ringfort_engine::KeyAccess;
 use ringfort_engine::locks::all_stripes;
 use ringfort_links::failover::is_failing_over;
@@ -24,16 +28,11 @@ use ringfort_persistence::PersistenceError;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_replication::identity::Replid;
 use ringfort_server::holds::{Actions, Cause};
-use ringfort_server::reactor::EventLoop;
-use ringfort_server::{Role, listeners};
+use ringfort_server::listeners;
 use ringfort_store::{Database, swap_thread_dataset_bytes};
 
 use super::model::Model;
 use super::{Random, stored};
-use crate::cluster::Control;
-use crate::shared::DataShared;
-use crate::start::{create_control, create_worker, set_initial_role};
-use crate::worker::Worker;
 
 /// The counters that a worker keeps in thread-local storage.
 #[derive(Clone, Copy, Default)]
@@ -59,25 +58,28 @@ fn on_thread<T>(counters: &Cell<ThreadCounters>, work: impl FnOnce() -> T) -> T 
     result
 }
 
-struct SimulatedThread<R: Role> {
+struct SimulatedThread<R> {
     handle: Rc<RefCell<R>>,
     /// Borrowed while the thread runs or is preempted.
-    event_loop: RefCell<EventLoop<R>>,
+    event_loop: RefCell<Iterate>,
     counters: Cell<ThreadCounters>,
 }
 
-impl<R: Role> SimulatedThread<R> {
-    fn new(create: impl FnOnce() -> Rc<RefCell<R>>) -> Self {
+impl<R> SimulatedThread<R> {
+    fn new(
+        start_loop: fn(Rc<RefCell<R>>) -> Iterate,
+        create: impl FnOnce() -> Rc<RefCell<R>>,
+    ) -> Self {
         let counters = Cell::default();
         let handle = on_thread(&counters, create);
-        let event_loop = EventLoop::new(handle.clone()).unwrap().into();
+        let event_loop = start_loop(handle.clone()).into();
         SimulatedThread { handle, event_loop, counters }
     }
 
     /// Runs one iteration, unless the thread is preempted. Returns whether its loop continues.
     fn iterate(&self) -> bool {
         let Ok(mut event_loop) = self.event_loop.try_borrow_mut() else { return true };
-        on_thread(&self.counters, || event_loop.iterate()).unwrap().is_continue()
+        on_thread(&self.counters, &mut *event_loop)
     }
 }
 
@@ -131,14 +133,16 @@ impl Node {
         let mailboxes = mesh(threads, random.pick(&[2, 1024])).unwrap().into_iter();
         let mut threads = mailboxes.map(|mailbox| (network.add_worker(listeners::PLAIN), mailbox));
         let workers = threads.by_ref().take(workers).map(|(sockets, mailbox)| {
-            SimulatedThread::new(|| {
+            SimulatedThread::new(worker_loop, || {
                 create_worker(shared.clone(), sockets, mailbox, map.clone(), loading.take())
             })
         });
         let node = Rc::new(Node {
             workers: workers.collect(),
             control: member.zip(threads.next()).map(|(member, (sockets, mailbox))| {
-                SimulatedThread::new(|| create_control(&shared, sockets, mailbox, member))
+                SimulatedThread::new(control_loop, || {
+                    create_control(&shared, sockets, mailbox, member)
+                })
             }),
             network,
             shared,

@@ -5,9 +5,9 @@ use ringfort_server::compute::{ComputePermit, Work};
 use super::Run;
 use super::cluster::TAGS;
 use super::request::Request;
-use crate::simulation::fleet::{run_for, trace};
-use crate::simulation::host::Disk;
-use crate::simulation::resp::Frame;
+use crate::fleet::{run_for, trace};
+use crate::host::Disk;
+use crate::resp::Frame;
 
 /// Tabs separate the words of a script, because spaces separate a request's arguments.
 const ENDLESS_LOOP: &str = "while\ttrue\tdo\tend";

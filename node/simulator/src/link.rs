@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use ringfort_net::simulation::{Network, PipeId};
 
-use crate::simulation::Random;
-use crate::simulation::host::{Dial, Host};
-use crate::simulation::node::now_us;
-use crate::simulation::resp::{Frame, number};
+use crate::Random;
+use crate::host::{Dial, Host};
+use crate::node::now_us;
+use crate::resp::{Frame, number};
 
 pub struct End {
     pub host: usize,

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::simulation::Random;
-use crate::simulation::client::Client;
-use crate::simulation::model::Model;
-use crate::simulation::node::Node;
-use crate::simulation::resp::{Frame, words};
-use crate::simulation::workload::Operation;
+use crate::Random;
+use crate::client::Client;
+use crate::model::Model;
+use crate::node::Node;
+use crate::resp::{Frame, words};
+use crate::workload::Operation;
 
 const KEY: &str = "s:ledger";
 

@@ -7,9 +7,9 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::replica::LinkState;
 
-use crate::simulation::history::units_from;
-use crate::simulation::model::Model;
-use crate::simulation::node::Node;
+use crate::history::units_from;
+use crate::model::Model;
+use crate::node::Node;
 
 /// One replication ID's history, including the part that it has inherited.
 pub struct Branch {
