@@ -1,8 +1,7 @@
 # Build from the repository root: docker build -f containers/Dockerfile -t ringfort .
 # Under a default seccomp profile the node uses epoll. seccomp.json in this directory allows io_uring.
 
-# The slim image lacks git, which a dependency's build script needs.
-FROM rust:1-bookworm AS build
+FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 # Keep the symbol table for flame graphs.

@@ -23,7 +23,7 @@ jobs:
     timeout-minutes: ${{ matrix.target == 'test-full' && 240 || 90 }}
     container:
       # The tests compare Ringfort with Debian's Redis. io_uring, namespaces and cgroups need privileges.
-      image: rust:1-bookworm
+      image: rust:1.95-bookworm
       options: --privileged --cgroupns=host --sysctl net.ipv6.conf.lo.disable_ipv6=0 --init
     env:
       CARGO_INCREMENTAL: 0
@@ -58,6 +58,17 @@ jobs:
       - run: go install github.com/rhysd/actionlint/cmd/actionlint@latest
         if: matrix.target == 'audit'
       - run: make ${{ matrix.target }}
+
+  # Shows what the next change of the Makefile's PINNED_RUST will need.
+  newest-rust:
+    continue-on-error: true
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    container: rust:latest
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup component add clippy rustfmt
+      - run: make lint-rust PINNED_RUST=
 
   # Its result depends on the date, so `make audit` does not include it.
   advisories:

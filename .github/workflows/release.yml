@@ -35,8 +35,8 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
-    # The same Debian as in the tests of the package.
-    container: rust:1-bookworm
+    # The same Debian as in the tests of the package, and the Makefile's PINNED_RUST.
+    container: rust:1.95-bookworm
     env:
       DEBIAN_FRONTEND: noninteractive
     steps:

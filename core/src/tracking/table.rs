@@ -169,6 +169,7 @@ impl TrackingTable {
         let excess = |keys: isize| (keys.max(0) as usize).saturating_sub(keys_max).min(budget);
         // Reduce the count first, or two workers would evict for the same excess.
         let less = |keys| (keys_max > 0 && excess(keys) > 0).then(|| keys - excess(keys) as isize);
+        #[allow(deprecated, reason = "its new name, `try_update`, needs Rust 1.95")]
         let wanted = self.keys.fetch_update(Relaxed, Relaxed, less).map_or(0, excess);
         let (mut left, mut parts_in_vain) = (wanted, 0);
         while left > 0 && parts_in_vain <= PARTS {

@@ -154,6 +154,7 @@ impl Database {
                 let header = unsafe { EntryRef::from_raw(copied.original) }.shared_header();
                 // If another worker has changed the clock meanwhile, its access is just as recent,
                 // so the update is dropped.
+                #[allow(deprecated, reason = "its new name, `try_update`, needs Rust 1.95")]
                 let _ = header.fetch_update(Relaxed, Relaxed, |bits| {
                     (bits & ACCESS_MAX == copied.access).then_some(bits & !ACCESS_MAX | access)
                 });

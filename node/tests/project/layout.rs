@@ -64,3 +64,17 @@ fn the_dist_profile_undoes_each_override_of_the_release_profile() {
     };
     assert_eq!(overridden("release"), overridden("dist"));
 }
+
+/// The workflows and the image cannot read the Makefile's version.
+#[test]
+fn releases_are_built_with_the_rust_of_the_lints() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap();
+    let makefile = read("Makefile");
+    let version = makefile.lines().find_map(|line| line.strip_prefix("PINNED_RUST = ")).unwrap();
+    for path in
+        [".github/workflows/ci.yml", ".github/workflows/release.yml", "containers/Dockerfile"]
+    {
+        assert!(read(path).contains(&format!(" rust:{version}-bookworm")), "{path}");
+    }
+}

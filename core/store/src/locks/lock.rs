@@ -142,6 +142,7 @@ impl StripeLock {
     /// Adds [`WANTED`] unless the lock is free, and returns the previous state. If that is just
     /// [`PARKED`], the lock was parked while the wake-up was being passed on, and the queued
     /// workers have not been told.
+    #[allow(deprecated, reason = "its new name, `try_update`, needs Rust 1.95")]
     fn mark_wanted(&self) -> u8 {
         let add_wanted = |state| (state != FREE).then_some(state | WANTED);
         self.state.fetch_update(Relaxed, Relaxed, add_wanted).unwrap_or(FREE)
