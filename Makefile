@@ -27,6 +27,11 @@ SECONDS ?= 180
 SEARCHES ?= quick
 # The revision from which `make test-upgrade` upgrades: the last release with new formats.
 PREVIOUS ?= f6c2a83
+# The Rust of the lints and releases, because each version has new warnings. If empty, the lints use the
+# default toolchain. A rust-toolchain.toml would make every user download this version.
+PINNED_RUST = 1.95
+OLDEST_RUST = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+LINT_CARGO = $(if $(PINNED_RUST),scripts/with-rust $(PINNED_RUST) cargo,$(CARGO))
 
 # Cargo's target directory, which its environment and configuration can change.
 TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
@@ -57,7 +62,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 # Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-tier test-upgrade test-valkey loom model sim sim-fleets \
+.PHONY: help run cluster build dist package test test-full tools lint lint-rust unit debug-binary audit test-oldest-rust test-install test-aarch64 test-chart test-shipping test-tier test-upgrade test-valkey loom model sim sim-fleets \
 	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-handover sim-busy sim-slot-moves sim-tier sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search compare-search-text \
 	instructions contention flamegraph clean
 
@@ -85,7 +90,7 @@ test: tools lint unit test-chart model ## install missing tools, then run the li
 
 test-full: FULL = yes
 test-full: SEARCHES = all
-test-full: tools lint unit test-tier test-chart model test-oldest-rust test-aarch64 test-shipping test-upgrade test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages, upgrades and Valkey's suite
+test-full: tools lint unit test-tier test-chart model test-oldest-rust test-install test-aarch64 test-shipping test-upgrade test-valkey ## the same with all seeds and searches, epoll, aarch64, fresh systems, the packages, upgrades and Valkey's suite
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
@@ -93,17 +98,21 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 
 lint: LINTED_PYTHON = scripts/dashboard_picture.py scripts/slowest_tests.py perf/search commands/type-tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
 	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
-lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
-	$(CARGO) fmt --all --check
+lint: lint-rust ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	shellcheck replication/model/check perf/durability-instructions.sh perf/contention/run
+	shellcheck packaging/tests/fresh-install scripts/with-rust scripts/unoptimised-tests
 	shellcheck --external-sources --source-path=SCRIPTDIR containers/chart/scripts/*.sh
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey scripts/dashboard_picture.py scripts/slowest_tests.py
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" --ignore-missing-imports perf/search
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+
+lint-rust: ## run only rustfmt and clippy; PINNED_RUST= uses the default toolchain
+	$(LINT_CARGO) fmt --all --check
+	$(LINT_CARGO) clippy --workspace --all-targets -- -D warnings
 
 # The benchmarks also run once, so that they keep working and their results are checked.
+unit: export RUSTC_WRAPPER ?= $(CURDIR)/scripts/unoptimised-tests
 unit: export RINGFORT_SKIP_LOG = $(TARGET_DIRECTORY)/tmp/skipped-tests
 unit: ## run the unit, property, model and integration tests; CRATE=directory ARGS='filter' FULL=yes
 	@rm -f "$$RINGFORT_SKIP_LOG"
@@ -124,7 +133,7 @@ debug-binary:
 # The crates are internal, so their documentation includes private items and may link to them.
 audit: ## check the API documentation, the dependencies and the GitHub workflow
 	scripts/install-test-tools audit
-	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --no-deps --document-private-items
+	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(LINT_CARGO) doc --workspace --no-deps --document-private-items
 	$(CARGO) deny --all-features check bans licenses sources
 	actionlint
 
@@ -132,8 +141,13 @@ test-tier: debug-binary ## run the integration tests on nodes whose tier takes e
 	RINGFORT_EAGER_TIER=1 $(SHORT) $(NEXTEST) $(INTEGRATION) --profile tier $(ARGS)
 
 test-oldest-rust: ## check that the binary compiles with the `rust-version` of Cargo.toml
-	scripts/install-test-tools oldest-rust
-	PATH="$(CURDIR)/.tools/oldest-rust/bin:$$PATH" cargo check -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/oldest-rust"
+	scripts/with-rust $(OLDEST_RUST) cargo check -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/oldest-rust"
+
+# Debian 12's own Rust is too old.
+test-install: ## install the last commit as the README says, in a fresh Debian sid and a fresh Debian 12; needs root
+	PATH=$$PATH:/usr/sbin command -v debootstrap >/dev/null || scripts/install-packages debootstrap
+	packaging/tests/fresh-install sid
+	packaging/tests/fresh-install bookworm "$$(rustc --print sysroot)"
 
 # Apart from the clock and the profiler, all code that depends on the architecture is in `core` and
 # `search/vectors`.

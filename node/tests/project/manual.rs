@@ -3,6 +3,7 @@
 //! All `sh` blocks of a page run back to back in one shell, in an empty directory. No line may
 //! fail, and a line that ends with `# → text` must print that text. Each page runs in its own
 //! network and PID namespaces, so that its ports are free and no process outlives the test.
+//! No example may touch a server on the default port.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,9 +14,18 @@ use std::process::{Command, Stdio};
 use crate::common::node::{TemporaryDirectory, built_binary};
 use crate::common::skip::skip;
 
-/// Commands in the manual's examples that the test skips, because the Makefile has already built
-/// the binary.
-const NOT_HERE: &[&str] = &["cargo install"];
+/// Commands in the manual's examples that the test skips, because the Makefile has already
+/// installed the tools and built the binary.
+const NOT_HERE: &[&str] = &["sudo apt-get", "cargo install"];
+
+/// Starts a Redis on the default port, as a reader may have one.
+const BEFORE: &str = "set -e
+ip link set lo up
+redis-server --save '' --pidfile redis.pid --daemonize yes
+until redis-cli config resetstat 2> /dev/null; do sleep 0.02; done";
+
+/// Fails if that Redis has stopped, or has had any other client.
+const AFTER: &str = "redis-cli info stats | grep -E '^total_connections_received:1\\s'";
 
 fn check(page: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
@@ -25,7 +35,7 @@ fn check(page: &str) {
     assert!(!lines.is_empty(), "{page} has no commands");
     let directory = TemporaryDirectory::new();
     let script = directory.path().join("page.sh");
-    fs::write(&script, format!("set -e\nip link set lo up\n{}\n", lines.join("\n"))).unwrap();
+    fs::write(&script, [BEFORE, &lines.join("\n"), AFTER].join("\n")).unwrap();
     let path = format!(
         "{}:{}",
         built_binary().parent().unwrap().display(),
@@ -42,6 +52,7 @@ fn check(page: &str) {
             .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
             .args(arguments)
             .env("PATH", &path)
+            .env("TMPDIR", directory.path())
             .current_dir(directory.path())
             .stdin(Stdio::null())
             .stdout(file.try_clone().unwrap())
