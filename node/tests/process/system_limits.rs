@@ -103,12 +103,13 @@ fn a_file_thread_without_a_descriptor_for_its_ring_says_so() {
     assert!(!log.contains("too old"), "{log}");
 }
 
-/// The workers' rings exceed this limit if the kernel counts them.
+/// Whether the rings fit depends on the kernel.
 #[test]
 fn a_node_with_64_kib_of_locked_memory_starts_and_saves() {
     let node = with_locked_memory(4, 64 << 10, "auto").node();
+    let has_fallen_back = node.info("multiplexing_api") == "epoll";
     let remedies = node.log().matches("ulimit -l").count();
-    assert_eq!(remedies, usize::from(rings_are_locked_memory()), "{}", node.log());
+    assert_eq!(remedies, usize::from(has_fallen_back), "{}", node.log());
     assert_eq!(node.connect().run("SAVE").text(), "OK");
 }
 

@@ -31,6 +31,8 @@ use crate::support::message::Message;
 const MESSAGES_PER_ITERATION: usize = 256;
 
 /// Runs the worker's event loop until the process shuts down. Fails if its driver breaks.
+// Not inlined, so that it is the root of each worker's flame graph.
+#[inline(never)]
 pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     let mut event_loop = EventLoop::new(Rc::clone(handle))?;
     let shared = Arc::clone(handle.borrow().server().shared());
