@@ -127,11 +127,11 @@ pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<ClusterState>, Error> 
     for bytes in file.split_inclusive(|byte| *byte == b'\n') {
         line += 1;
         let error = |wrong: String| Error { line, wrong };
-        let Some(bytes) = bytes.strip_suffix(b"\n") else {
-            return Err(error("truncated line: missing newline".into()));
-        };
         let text = std::str::from_utf8(bytes).map_err(|_| error("invalid UTF-8".into()))?;
-        found.take_line(text, tls_bus).map_err(error)?;
+        match text.strip_suffix('\n') {
+            Some(text) => found.take_line(text, tls_bus).map_err(error)?,
+            None => found.take_unterminated_line(text, tls_bus).map_err(error)?,
+        }
     }
     found.finish().map(Some).map_err(|wrong| Error { line, wrong })
 }
@@ -173,6 +173,21 @@ struct Vars {
 }
 
 impl ParsedFile {
+    /// Takes a last line that lacks its newline, as an editor or a shell's `$(…)` may leave it. Only
+    /// a `vars` line that parses and has both epochs counts as complete.
+    fn take_unterminated_line(&mut self, text: &str, tls_bus: bool) -> Parsed<()> {
+        let mut words = text.split_ascii_whitespace();
+        let has_epochs = words.next() == Some("vars") && words.any(|word| word == "lastVoteEpoch");
+        if !has_epochs || self.take_line(text, tls_bus).is_err() {
+            return Err("truncated line: missing newline".into());
+        }
+        // The number may have lost digits, and the node must not vote twice in an epoch.
+        if let Some(vars) = &mut self.vars {
+            vars.last_vote_epoch = vars.last_vote_epoch.max(vars.current_epoch);
+        }
+        Ok(())
+    }
+
     fn take_line(&mut self, text: &str, tls_bus: bool) -> Parsed<()> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         match words[..] {

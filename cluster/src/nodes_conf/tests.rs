@@ -138,9 +138,19 @@ fn errors_report_the_line_and_the_cause() {
 /// in an epoch.
 #[test]
 fn file_truncated_at_any_byte_is_rejected() {
-    for end in 1..VALKEY9.len() {
+    for end in 1..VALKEY9.len() - 1 {
         assert!(parse(&VALKEY9.as_bytes()[..end]).is_err(), "{end}");
     }
+}
+
+/// Regression: a complete file loads without its last newline. The node then casts no vote in the
+/// current epoch, in case the last number has lost digits.
+#[test]
+fn file_without_its_last_newline_is_accepted() {
+    let complete = parse(VALKEY9.as_bytes()).unwrap().unwrap();
+    let state = parse(VALKEY9.trim_end().as_bytes()).unwrap().unwrap();
+    assert_eq!(state.current_epoch, complete.current_epoch);
+    assert_eq!(state.last_vote_epoch, complete.current_epoch);
 }
 
 fn node_id() -> impl Strategy<Value = NodeId> {
