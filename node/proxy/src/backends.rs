@@ -332,6 +332,7 @@ mod tests {
 
     fn read_text(text: &str) -> Result<Backends, BadLine> {
         let line = |(at, text): (usize, &str)| OwnLine {
+            is_included: false,
             place: ConfigLine { source: ConfigSource::StandardInput, line: at, text: text.into() },
             words: ringfort_resp::request::split_words(text.as_bytes()).unwrap(),
         };

@@ -9,9 +9,9 @@ use ringfort_resp::Value;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number::hex;
 use ringfort_routing::groups::{Group, Slot};
-use ringfort_server::lock;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::tasks::on_all_workers;
+use ringfort_server::{lock, warning};
 use sha1::{Digest, Sha1};
 
 use super::answer::each_command;
@@ -25,6 +25,9 @@ use super::{Client, Proxy, scatter_gather};
 const SCRIPTS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 32 << 20;
 
+/// Clients that generate their scripts must not flood the log.
+const REPORTS_MAX: usize = 100;
+
 /// The SHA-1 digest of a script, in lowercase hexadecimal digits.
 pub type ScriptId = [u8; 40];
 
@@ -33,6 +36,8 @@ pub struct Scripts {
     bodies: HashMap<ScriptId, Arc<[u8]>>,
     order: VecDeque<ScriptId>,
     bytes: usize,
+    /// The scripts whose undeclared keys the log has reported.
+    reported: Vec<ScriptId>,
 }
 
 /// Whether the scripts of a request can run while their slot is moving.
@@ -91,6 +96,7 @@ impl Proxy {
                 known.clear();
             }
             known.insert(id);
+            self.report_undeclared_keys(&id, text);
             // The only node's own cache is exact, also if a transaction aborts or flushes it.
             if self.places.nodes().len() == 1 && !self.reads_replicas() {
                 return;
@@ -100,6 +106,28 @@ impl Proxy {
             let waiting = PendingCommand::new(Origin::Nobody, self.server.now().mono_us);
             self.submit(number, &encoded([&b"SCRIPT"[..], b"LOAD", text]), waiting);
         });
+    }
+
+    /// A standalone backend accepts any key, so a script's undeclared key may be stored where no
+    /// client finds it. That is not refused, because it is correct with a common hash tag.
+    fn report_undeclared_keys(&self, id: &ScriptId, source: &[u8]) {
+        let is_sharded = matches!(self.places, RoutingTable::Ring(..) | RoutingTable::Groups(..))
+            && self.places.nodes().len() > 1;
+        if !is_sharded || self.shared.backends.trusts_scripts {
+            return;
+        }
+        let mut scripts = lock(&self.shared.scripts);
+        if scripts.reported.len() >= REPORTS_MAX || scripts.reported.contains(id) {
+            return;
+        }
+        if !uses_only_declared_keys(source) {
+            scripts.reported.push(*id);
+            warning!(
+                "The script {} may use keys that it does not declare. Unless they have the hash tag \
+                 of a declared key, they can end up on the wrong backend, where no client finds them",
+                id.escape_ascii()
+            );
+        }
     }
 
     /// Checks the scripts among the encoded `commands`, whose keys are moving from one group to the

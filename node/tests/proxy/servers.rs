@@ -604,3 +604,21 @@ fn a_new_server_gets_the_setting_for_keyspace_events() {
         (reply.texts()[1] == "xE").then_some(())
     });
 }
+
+/// Regression: a write to an undeclared key may land on the wrong backend, which must be reported.
+#[test]
+fn a_script_that_may_use_undeclared_keys_is_reported_once() {
+    const WARNING: &str = "may use keys that it does not declare";
+    let nodes = redis_nodes(2);
+    let mut proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    let mut client = proxy.connect();
+    for script in ["return redis.call('INCR', KEYS[1])", "return redis.call('INCR', ARGV[1])"] {
+        for number in 0..20 {
+            let key = format!("key:{number}");
+            assert!(!client.call(&["EVAL", script, "1", &key, "other"]).is_error());
+        }
+    }
+    let id = client.call(&["SCRIPT", "LOAD", "return redis.call('INCR', ARGV[1])"]).text();
+    assert!(proxy.wait_for_log(&format!("{id} {WARNING}")));
+    assert_eq!(proxy.log().matches(WARNING).count(), 1);
+}
