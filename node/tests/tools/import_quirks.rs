@@ -60,6 +60,28 @@ fn a_set_with_member_ttls_is_refused() {
     run(&format!("{line} --verify --drop-member-ttls")).is(0, &[]);
 }
 
+/// Regression: the same holds for Garnet's sorted sets, also in a verification.
+#[test]
+fn a_sorted_set_with_member_ttls_is_refused() {
+    let source = Server::Redis.node();
+    let target = OURS.node();
+    run_all(&mut source.connect(), &["ZADD set 1 lasting 2 brief", "ZADD other 1 lasting"]);
+    let garnet = rewriting_relay(&[&source], |command| {
+        report_version(command, "garnet_version");
+        if command[0] == b"ZTTL" {
+            let script = "local ttls = {} for at = 1, ARGV[3] do \
+                ttls[at] = ARGV[3 + at] == 'brief' and 100 or -1 end return ttls";
+            answer_with(command, script);
+        }
+    });
+    let line = format!("import {garnet} {}", target.address());
+    run(&line).is(1, &["--drop-member-ttls", "1 key could not be copied"]);
+    assert_eq!(target.connect().run("KEYS *").texts(), ["other"]);
+    run(&format!("{line} --merge --drop-member-ttls")).is(0, &["Copied 2 keys"]);
+    run(&format!("{line} --verify")).is(1, &[]);
+    run(&format!("{line} --verify --drop-member-ttls")).is(0, &[]);
+}
+
 /// Regression: values that mean something else outside Garnet are converted or refused.
 #[test]
 fn garnets_locations_are_converted_and_its_hyperloglogs_are_refused() {

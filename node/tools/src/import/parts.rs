@@ -367,6 +367,7 @@ impl<'a> KeyReader<'a> {
                 }
                 "ZSCAN" => {
                     words.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+                    self.quirks.check_scored_members(self, &words).await?;
                     self.quirks.convert_scores(self, &mut words).await?;
                     self.emit_elements("ZADD", 2, words);
                 }

@@ -1,7 +1,7 @@
 //! Reads the data that Dragonfly and Garnet store differently from Redis. A value that has no
 //! equivalent in the target fails its key, unless the user has said what to do with it.
 //!
-//! Sources: Dragonfly's manual for FIELDTTL; Garnet's `GeoHash.cs` and `HyperLogLog.cs`.
+//! Sources: Dragonfly's manual for FIELDTTL; Garnet's for ZTTL, and its `GeoHash.cs` and `HyperLogLog.cs`.
 
 use std::ffi::OsString;
 use std::ops::Range;
@@ -29,7 +29,8 @@ pub struct Conversions {
     /// other scores unchanged. It can be repeated
     #[arg(long, value_name = "PATTERN")]
     geo_keys: Vec<OsString>,
-    /// From Dragonfly, copy the members of sets without their TTLs, instead of failing those sets
+    /// Copy the members of Dragonfly's sets and Garnet's sorted sets without their TTLs, instead of
+    /// failing those keys
     #[arg(long)]
     drop_member_ttls: bool,
 }
@@ -40,6 +41,8 @@ pub struct Quirks {
     pub expiry: ExpiryCommand,
     pub conversions: Conversions,
     is_garnet: bool,
+    /// Whether the server has Garnet's ZTTL.
+    has_sorted_set_ttl: bool,
     /// Whether the server has Dragonfly's FIELDTTL.
     pub has_field_ttl: bool,
     /// Whether that is its only command for reading the TTLs of hash fields.
@@ -61,7 +64,8 @@ impl Quirks {
         let has_field_ttl = is_dragonfly && has_command(source, b"FIELDTTL", &[b"field"])?;
         let needs_field_ttl =
             has_field_ttl && !has_command(source, b"HPEXPIRETIME", &[b"FIELDS", b"1", b"field"])?;
-        Ok(Quirks { expiry, conversions, is_garnet, has_field_ttl, needs_field_ttl })
+        let has_sorted_set_ttl = is_garnet && has_command(source, b"ZTTL", &[b"MEMBERS", b"1", b"member"])?;
+        Ok(Quirks { expiry, conversions, is_garnet, has_sorted_set_ttl, has_field_ttl, needs_field_ttl })
     }
 
     /// Whether a value of this type must be inspected, so that DUMP must not copy it.
@@ -93,12 +97,18 @@ impl Quirks {
             return Ok(());
         }
         let ttls = reader.ask_about_each("FIELDTTL", members).await?;
-        if ttls.iter().any(|seconds| integer(seconds) >= Some(0)) {
-            let reason = "its members have TTLs, which only Dragonfly supports; \
-                          --drop-member-ttls copies them without";
-            return Err(reason.into());
+        refuse_member_ttls(&ttls)
+    }
+
+    /// Fails if a member has a TTL, among a sorted set's `pairs` of a score and a member.
+    pub async fn check_scored_members(&self, reader: &KeyReader<'_>, pairs: &[Vec<u8>]) -> Result<(), Refusal> {
+        if !self.has_sorted_set_ttl || self.conversions.drop_member_ttls || pairs.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let count = (pairs.len() / 2).to_string();
+        let mut arguments = vec![b"MEMBERS", count.as_bytes()];
+        arguments.extend(pairs.iter().skip(1).step_by(2).map(Vec::as_slice));
+        refuse_member_ttls(reader.ask("ZTTL", &arguments).await?.members())
     }
 
     /// Converts the locations among `pairs` of a score and a member. Garnet's geohashes span other
@@ -136,6 +146,15 @@ impl Quirks {
         }
         Ok(())
     }
+}
+
+fn refuse_member_ttls(ttls: &[Value]) -> Result<(), Refusal> {
+    if ttls.iter().any(|seconds| integer(seconds) >= Some(0)) {
+        let reason = "its members have TTLs, which the target does not support; \
+                      --drop-member-ttls copies them without";
+        return Err(reason.into());
+    }
+    Ok(())
 }
 
 /// Emits the expiry times of a hash's `fields`, from the whole seconds that FIELDTTL reports.
