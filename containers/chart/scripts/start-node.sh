@@ -21,8 +21,11 @@ case $MODE in
     ;;
   replicated)
     # Unlike a command substitution, `read` lets a signal end the wait.
-    read -r primary _ < <(pod node start --wait $((FAILURE_TIMEOUT_MS / 1000 + 60)))
-    directives+=("replica-announce-ip $self")
+    {
+      read -r primary _
+      read -r precaution || true
+    } < <(pod node start --wait $((FAILURE_TIMEOUT_MS / 1000 + 60)))
+    directives+=("$precaution" "replica-announce-ip $self")
     if [ "$primary" != "$self" ]; then
       directives+=("replicaof $primary 6379")
       if [ "$SYNCHRONOUS" = false ]; then

@@ -230,6 +230,32 @@ fn the_newest_replica_replaces_a_primary_that_returns_empty() {
     run(&line(&nodes[1], "ready")).is(1, &["has not synced"]);
 }
 
+/// Regression: two members that have lost their volumes must not begin an empty shard while the third
+/// may have the data.
+#[test]
+fn a_synchronous_primary_without_files_begins_a_shard_only_if_all_members_are_empty() {
+    const PRECAUTION: &str = "quorum-allow-new-shard no";
+    let mut nodes = [Node::ringfort(1), Node::ringfort(1), appending("always").node()];
+    let sentinel = sentinel_of(&nodes[0]);
+    let line = format!(
+        "pod {} --members {} --sentinels {} --synchronous start",
+        nodes[0].address(),
+        listed(&nodes, ","),
+        sentinel.address()
+    );
+    let directory = CheckDirectory::new();
+    let mut first = spawn_in(&directory, &line);
+    await_line(&mut first, &format!("127.0.0.1 {} 0", nodes[0].port()));
+    assert!(first.wait().success() && !first.log().contains(PRECAUTION), "{}", first.log());
+
+    run_all(&mut nodes[2].connect(), &["SET key value"]);
+    kill(&mut nodes[2]);
+    let mut second = spawn_in(&directory, &line);
+    await_line(&mut second, "which may have some, does not answer");
+    nodes[2].start_again();
+    await_line(&mut second, PRECAUTION);
+}
+
 /// Regression: after the sentinels have lost their volumes, the first pod does not resume with data
 /// that is older than another's.
 #[test]

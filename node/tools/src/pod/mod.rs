@@ -61,7 +61,8 @@ pub struct PodArguments {
 #[derive(Subcommand)]
 enum Action {
     /// Wait until the server may start under sentinels, and print the primary's host, port and epoch.
-    /// If a sentinel can only guess those, a second line has a directive for it
+    /// A second line has a directive for a sentinel that can only guess those, or for a synchronous
+    /// primary that has lost its files
     Start,
     /// Run next to a server that has started, until it is a full member of its shard
     Join,
@@ -96,14 +97,16 @@ pub fn run(arguments: &PodArguments) -> Result<()> {
             Err(Error::new("start needs --sentinels"))
         }
         Action::Start => {
-            let (primary, is_guess) = match pod.is_sentinel() {
-                true => pod.insist(sentinels::discover_primary),
-                false => (replicated::await_start(&mut pod)?, false),
+            let (primary, directive) = if pod.is_sentinel() {
+                let (primary, is_guess) = pod.insist(sentinels::discover_primary);
+                (primary, is_guess.then(|| format!("user {} off", guess::USER)))
+            } else {
+                let primary = replicated::await_start(&mut pod)?;
+                let is_forbidden = replicated::forbids_new_shard(&mut pod, &primary);
+                (primary, is_forbidden.then(|| "quorum-allow-new-shard no".to_owned()))
             };
             report(format!("{} {} {}", primary.address.host, primary.address.port, primary.epoch));
-            if is_guess {
-                report(format!("user {} off", guess::USER));
-            }
+            directive.into_iter().for_each(report);
             Ok(())
         }
         Action::Join if pod.is_sentinel() => {

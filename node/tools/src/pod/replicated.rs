@@ -38,6 +38,37 @@ pub fn await_start(pod: &mut Pod) -> Result<Primary> {
     Ok(primary)
 }
 
+/// Returns whether this node, which is to be a synchronous primary, must not begin a new shard
+/// because another member has data. Without files, it waits until all members have answered.
+pub fn forbids_new_shard(pod: &mut Pod, primary: &Primary) -> bool {
+    let has_data = pod.arguments.volume.as_deref().is_some_and(data_time::has_data);
+    if !pod.arguments.synchronous || primary.address != pod.arguments.name || has_data {
+        return false;
+    }
+    pod.insist(|pod| {
+        let mut silent = None;
+        for name in pod.other_members() {
+            match has_keys(&mut pod.server(name)) {
+                Ok(true) => return Ok(true),
+                Ok(false) => {}
+                Err(_) => silent = Some(name),
+            }
+        }
+        silent.map_or(Ok(false), |name| Err(Error::temporary(may_have_data(name))))
+    })
+}
+
+fn has_keys(member: &mut Server) -> Result<bool> {
+    if member.info("persistence")?.number("loading") > 0 {
+        return Err(Error::temporary("it is loading"));
+    }
+    Ok(!member.listed_databases()?.is_empty())
+}
+
+fn may_have_data(name: &Address) -> String {
+    format!("this node has no data, and {name}, which may have some, does not answer")
+}
+
 fn check_may_resume(pod: &Pod, waited: Duration) -> Result<()> {
     let volume = pod.arguments.volume.as_deref().filter(|volume| data_time::has_data(volume));
     let guessed_written_ms = match volume {
@@ -66,12 +97,7 @@ fn check_may_resume(pod: &Pod, waited: Duration) -> Result<()> {
                 guess::USER
             )
         }
-        Decision::AwaitAnswer(at) => {
-            format!(
-                "this node has no data, and {}, which may have some, does not answer",
-                names[at]
-            )
-        }
+        Decision::AwaitAnswer(at) => may_have_data(names[at]),
         Decision::AwaitPromotion(at) => {
             format!("{} may have newer data, so the sentinels must promote a replica", names[at])
         }
