@@ -13,6 +13,7 @@ mod directive;
 pub mod disk;
 pub mod fuzzing;
 mod get_set;
+mod included;
 mod load;
 #[cfg(test)]
 mod manual;
@@ -48,6 +49,8 @@ pub use table::is_for_data_nodes;
 pub struct Config {
     /// The absolute path of the configuration file, which CONFIG REWRITE updates.
     pub file: Option<PathBuf>,
+    /// What its included files have defined, if it has any.
+    pub included: Option<Arc<included::Included>>,
     pub users: Users,
     /// The `rename-command` mappings, or `None` if there are none.
     pub renames: Option<Arc<Renames>>,
@@ -82,6 +85,7 @@ impl Config {
     fn from_default_texts() -> Config {
         let mut config = Config {
             file: None,
+            included: None,
             users: Users::new(None),
             renames: None,
             network: Default::default(),
@@ -120,6 +124,14 @@ impl Config {
             true => self.valkey.cluster_databases as usize,
             false => self.process.databases as usize,
         }
+    }
+
+    /// Whether `no-appendfsync-on-rewrite` applies. A synchronous member with `appendfsync always`
+    /// ignores it, because its shard relies on that member's disk after a power failure.
+    pub fn suspends_fsync_for_snapshots(&self) -> bool {
+        let is_durable_member = self.replication.min_sync_replicas > 0
+            && self.persistence.appendfsync == AppendFsync::Always;
+        self.persistence.no_appendfsync_on_rewrite && !is_durable_member
     }
 
     /// Clamps `hz` and `repl-backlog-size` to their usable ranges. Values outside them are not

@@ -10,6 +10,7 @@ mod keywords;
 mod tests;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
 use std::io;
@@ -17,6 +18,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ringfort_cluster::sentinel;
 use ringfort_commands::modules::Module;
 use ringfort_resp::text::utf8::{check_line_endings, without_byte_order_mark};
 use ringfort_server::RINGFORT_VERSION;
@@ -28,8 +30,9 @@ pub use self::keywords::is_first_word;
 use self::keywords::{GUARDS, RETIRED, intended_word};
 use super::directive::{INERT, MULTI};
 use super::get_set::is_pattern;
+use super::included::Included;
 use super::table::find;
-use super::users::UserLine;
+use super::users::{UserLine, repeated_users};
 use super::{Config, Directive, quote};
 
 /// The maximum nesting depth of `include`. It also stops include cycles.
@@ -45,6 +48,8 @@ pub struct LoadedConfig {
     pub unused: Vec<&'static str>,
     /// The files of the `loadmodule` lines whose modules Ringfort lacks.
     pub missing_modules: Vec<String>,
+    /// A warning for each user that two files or options define.
+    pub repeated_users: Vec<String>,
     /// Whether the command line had neither a file nor an option.
     pub all_defaults: bool,
     /// The configuration lines specific to a sentinel (`sentinel …`) or a proxy (`backend …`),
@@ -56,6 +61,7 @@ pub struct LoadedConfig {
 pub struct OwnLine {
     pub place: ConfigLine,
     pub words: Vec<Vec<u8>>,
+    pub is_included: bool,
 }
 
 impl LoadedConfig {
@@ -83,6 +89,10 @@ pub struct Loader {
     /// The notices about `loadmodule` lines for modules that are built in.
     modules: Vec<&'static str>,
     missing_modules: Vec<String>,
+    /// The directives that included files have set.
+    included_directives: BTreeSet<&'static str>,
+    /// The configuration just after the last `include` line.
+    after_includes: Option<Config>,
 }
 
 impl Loader {
@@ -159,6 +169,9 @@ impl Loader {
         }
         self.config.users = self.config.declared_users(&self.user_lines)?;
         self.config.settle();
+        self.config.included = self.take_included()?.map(Arc::new);
+        self.drop_overridden_sentinel_lines();
+        let repeated_users = repeated_users(&self.user_lines);
         // Check the log file now, while errors can still be reported on standard error.
         if let Some(path) = self.config.path_of(&self.config.process.logfile) {
             try_log(&path).map_err(|error| ConfigError::LogFile { path, error })?;
@@ -167,7 +180,39 @@ impl Loader {
         let unused = inert.map(|(directive, _)| directive.name).chain(self.modules).collect();
         let own_lines = self.own.map(|(_, lines)| lines).unwrap_or_default();
         let Loader { config, missing_modules, .. } = self;
-        Ok(LoadedConfig { config, unused, missing_modules, all_defaults: false, own_lines })
+        Ok(LoadedConfig {
+            config,
+            unused,
+            missing_modules,
+            repeated_users,
+            all_defaults: false,
+            own_lines,
+        })
+    }
+
+    fn take_included(&mut self) -> Result<Option<Included>, ConfigError> {
+        let Some(mut config) = self.after_includes.take() else { return Ok(None) };
+        config.settle();
+        let user_lines = self.user_lines.iter().filter(|line| line.is_included);
+        let users = user_lines.map(|line| line.user(self.config.new_channels()));
+        let own_lines =
+            self.own.iter().flat_map(|(_, lines)| lines).filter(|line| line.is_included);
+        Ok(Some(Included {
+            config,
+            directives: std::mem::take(&mut self.included_directives),
+            users: users.collect::<Result<_, _>>()?,
+            own_lines: own_lines.map(|line| line.words.clone()).collect(),
+        }))
+    }
+
+    /// A sentinel stores its state in the main file. After a failover, that has the address which
+    /// replaces the one of an included `sentinel monitor` line.
+    fn drop_overridden_sentinel_lines(&mut self) {
+        let Some(("sentinel", lines)) = &mut self.own else { return };
+        let main_lines = lines.iter().filter(|line| !line.is_included);
+        let subjects = main_lines.map(|line| sentinel::subject(&line.words));
+        let stored: BTreeSet<_> = subjects.filter(|subject| sentinel::is_unique(subject)).collect();
+        lines.retain(|line| !line.is_included || !stored.contains(&sentinel::subject(&line.words)));
     }
 
     /// Applies the file at `path`, which the `include` line at `place` names, if any. Returns its
@@ -230,6 +275,7 @@ impl Loader {
             return Ok(());
         }
         let name = words.remove(0).to_ascii_lowercase();
+        let is_included = depth > 0;
 
         if let Some(directive) = find(&name) {
             if directive.is(MULTI) {
@@ -247,6 +293,9 @@ impl Loader {
             if let Err(reason) = directive.set(&mut self.config, &words, known.is_some()) {
                 return wrong(reason);
             }
+            if is_included {
+                self.included_directives.insert(directive.name);
+            }
             match known {
                 Some(known) => self.given[known].1 = place(),
                 None => self.given.push((directive, place())),
@@ -259,7 +308,7 @@ impl Loader {
             return self.include(&words[0], place, depth);
         }
         if let Some((_, lines)) = self.own.as_mut().filter(|(word, _)| is(word)) {
-            lines.push(OwnLine { place: place(), words });
+            lines.push(OwnLine { place: place(), words, is_included });
             return Ok(());
         }
         if RETIRED.into_iter().any(is) && words.len() == 1 {
@@ -267,7 +316,7 @@ impl Loader {
         }
         if is("user") && !words.is_empty() {
             let name = words.remove(0);
-            self.user_lines.push(UserLine { place: place(), name, rules: words });
+            self.user_lines.push(UserLine { place: place(), name, rules: words, is_included });
             return Ok(());
         }
         if is("rename-command")
@@ -330,6 +379,7 @@ impl Loader {
         for path in paths {
             self.read_path(path, Some(place()), depth + 1)?;
         }
+        self.after_includes = Some(self.config.clone());
         Ok(())
     }
 }

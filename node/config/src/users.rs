@@ -3,7 +3,7 @@
 //! Unless one of the two files declares the default user, it has all permissions and the password
 //! of `requirepass`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::PathBuf;
 
@@ -20,10 +20,30 @@ pub(super) struct UserLine {
     pub place: ConfigLine,
     pub name: Vec<u8>,
     pub rules: Vec<Vec<u8>>,
+    pub is_included: bool,
+}
+
+/// Returns a warning for each line that overrides an earlier definition of its user.
+pub(super) fn repeated_users(lines: &[UserLine]) -> Vec<String> {
+    let mut latest = HashMap::new();
+    let mut warnings = Vec::new();
+    for line in lines {
+        let Some(earlier) = latest.insert(&line.name, &line.place) else { continue };
+        warnings.push(format!(
+            "The user '{}' is defined twice: at line {} {}, and at line {} {}. Only the second \
+             definition applies, so changes to the first have no effect. Remove one of them",
+            line.name.escape_ascii(),
+            earlier.line,
+            earlier.source,
+            line.place.line,
+            line.place.source
+        ));
+    }
+    warnings
 }
 
 impl UserLine {
-    fn user(&self, channels: DefaultChannels) -> Result<User, ConfigError> {
+    pub(super) fn user(&self, channels: DefaultChannels) -> Result<User, ConfigError> {
         if !User::is_name(&self.name) {
             return Err(self.error("Spaces not allowed in ACL usernames"));
         }
@@ -48,6 +68,11 @@ impl UserLine {
         let text = quote::join([b"user", &self.name[..]].into_iter().chain(rules));
         ConfigLine { text, ..self.place.clone() }.error(reason)
     }
+}
+
+fn line_of(user: &User) -> RewriteLine {
+    let text = quote::join(user.line().split(|byte| *byte == b' ').skip(1));
+    RewriteLine::new("user", &text, true)
 }
 
 impl Config {
@@ -103,7 +128,7 @@ impl Config {
         let (mut users, mut latest) = (self.undeclared_users(), HashMap::new());
         for line in lines {
             // A user from a different source is overridden without an error, because CONFIG REWRITE
-            // also writes the users of included files and options.
+            // writes the users of options, and those of included files that clients have changed.
             let before = latest.insert(&line.name[..], line);
             if before.is_some_and(|before| before.place.source == line.place.source) {
                 let text = "Duplicate user found. A user can only be defined once in config files";
@@ -119,15 +144,35 @@ impl Config {
         }
     }
 
-    /// Returns the `user` lines for CONFIG REWRITE, or none if an ACL file is in use. Omits a
-    /// default user that `requirepass` fully describes, because an operator who edits `requirepass`
-    /// could overlook the second line.
+    /// Returns the `user` lines for CONFIG REWRITE, or none if an ACL file is in use. Omits the users
+    /// of included files, and a default user that `requirepass` fully describes, because an operator
+    /// who edits the first definition could overlook the second.
     pub(super) fn user_lines(&self) -> Vec<RewriteLine> {
         let undeclared = self.undeclared_users();
+        let included = self.included_users();
         let users = self.users.iter().filter(|_| !self.has_acl_file());
         let declared = users.filter(|user| **user != **undeclared.default_user());
-        let text = |user: &User| quote::join(user.line().split(|byte| *byte == b' ').skip(1));
-        declared.map(|user| RewriteLine::new("user", &text(user), true)).collect()
+        declared.filter(|user| !included.contains_key(user.name())).map(line_of).collect()
+    }
+
+    /// Returns the `user` lines that must follow the included files: for those of their users that a
+    /// client has changed. A deleted one becomes a user without a password or any permission.
+    pub(super) fn overriding_user_lines(&self) -> Vec<RewriteLine> {
+        let mut lines = Vec::new();
+        for (name, included) in self.included_users() {
+            match self.users.iter().find(|user| user.name() == name) {
+                Some(user) if user == included => {}
+                Some(user) => lines.push(line_of(user)),
+                None => lines.push(line_of(&User::new(name, DefaultChannels::None))),
+            }
+        }
+        lines
+    }
+
+    /// Returns the last definition of each user in the included files.
+    fn included_users(&self) -> BTreeMap<&[u8], &User> {
+        let users = self.included.iter().flat_map(|included| &included.users);
+        users.map(|user| (user.name(), user)).collect()
     }
 
     fn undeclared_users(&self) -> Users {

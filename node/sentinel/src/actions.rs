@@ -169,17 +169,10 @@ impl Sentinel {
         self.saving.is_under_way = true;
         let version = self.saving.wanted;
         let lines: Vec<_> = self.machine.lines().into_iter().map(Line::into_words).collect();
-        let file = self.config.file.clone().expect("a sentinel has a configuration file");
-        let loglevel = self.config.process.loglevel.word();
+        let config = self.config.clone();
         let changed = Some(self.shared_config.current()).filter(|config| config.number > 0);
         let write = move || {
-            rewrite_sentinel(
-                &file,
-                &NAMES,
-                &lines,
-                loglevel,
-                changed.as_deref().map(|config| &**config),
-            )
+            rewrite_sentinel(&config, &NAMES, &lines, changed.as_deref().map(|config| &**config))
         };
         let handle = self.server.handle();
         self.server.spawn(async move {
