@@ -34,11 +34,9 @@ pub struct Ledger {
     pub overhead: u64,
     /// Connections with their buffers, transactions, watches and subscriptions.
     pub clients: u64,
-    /// The sources of scripts and functions, the catalog of search, and the table of client-side
-    /// caching.
+    /// The sources of scripts and functions, the catalog of search, the table of client-side
+    /// caching, the command logs, the latency samples and ACL LOG.
     pub caches: u64,
-    /// The command logs, the latency samples and ACL LOG.
-    pub diagnostics: u64,
     /// The rest of the replication log, which lagging replicas need. It does not count.
     pub lagging_log: u64,
 }
@@ -54,7 +52,7 @@ impl Ledger {
     /// those.
     #[inline]
     pub(crate) fn bytes_of_readers(&self) -> u64 {
-        self.clients + self.caches + self.diagnostics
+        self.clients + self.caches
     }
 }
 
@@ -63,7 +61,6 @@ pub(crate) struct SharedLedger {
     workers: Box<[CachePadded<WorkerBalances>]>,
     overhead_bytes: AtomicI64,
     cache_bytes: AtomicI64,
-    acl_log_bytes: AtomicI64,
     /// The memory outside the accounts at the last snapshot point.
     unaccounted_before_snapshot: AtomicI64,
 }
@@ -84,7 +81,6 @@ impl SharedLedger {
             workers: (0..workers).map(|_| CachePadded::default()).collect(),
             overhead_bytes: AtomicI64::new(0),
             cache_bytes: AtomicI64::new(0),
-            acl_log_bytes: AtomicI64::new(0),
             unaccounted_before_snapshot: AtomicI64::new(0),
         }
     }
@@ -109,10 +105,9 @@ impl<N: Node> Worker<N> {
         let cache_bytes = shared.scripts.memory_bytes()
             + shared.functions.current().source_bytes()
             + N::catalog_bytes(self)
-            + self.keyspace().tracking.table_bytes();
+            + self.keyspace().tracking.table_bytes()
+            + lock(&shared.server.refusals).memory_bytes();
         shared.ledger.cache_bytes.store(cache_bytes as i64, Relaxed);
-        let acl_log_bytes = lock(&shared.server.refusals).memory_bytes();
-        shared.ledger.acl_log_bytes.store(acl_log_bytes as i64, Relaxed);
         let later_bytes = LATER_BYTES + LATER_BYTES_PER_WORKER * self.server().workers() as u64;
         shared
             .ledger
@@ -129,9 +124,9 @@ impl<N: Node> Worker<N> {
         let mut key_bytes = 0;
         let mut client_bytes = 0;
         let mut referenced_bytes = 0;
-        let mut diagnostic_bytes = shared.acl_log_bytes.load(Relaxed);
+        let mut cache_bytes = shared.cache_bytes.load(Relaxed);
         for worker in &shared.workers {
-            diagnostic_bytes += worker.command_log_bytes.load(Relaxed);
+            cache_bytes += worker.command_log_bytes.load(Relaxed);
             key_bytes += worker.key_bytes.load(Relaxed);
             client_bytes += worker.client_bytes.load(Relaxed);
             referenced_bytes += worker.referenced_bytes.load(Relaxed);
@@ -144,8 +139,7 @@ impl<N: Node> Worker<N> {
             backlog,
             overhead: shared.overhead_bytes.load(Relaxed) as u64,
             clients: client_bytes as u64,
-            caches: shared.cache_bytes.load(Relaxed) as u64,
-            diagnostics: diagnostic_bytes as u64,
+            caches: cache_bytes as u64,
             lagging_log: log_bytes - backlog,
         };
         if referenced_bytes > 0 {

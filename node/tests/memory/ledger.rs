@@ -149,12 +149,12 @@ fn command_logs_and_acl_log_count_but_make_no_read_evict() {
         let mut client = node.connect();
         run_all(&mut client, &["DEBUG POPULATE 10000", &format!("CONFIG SET {settings}")]);
         leave_room(&node, 64 * KB);
-        let overhead_before = account(&mut client, "overhead");
+        let caches_before = account(&mut client, "caches");
         let other_before = account(&mut client, "other");
         for number in 0..ENTRIES {
             client.run(&line.replace('$', &format!("{number:0>NAME_BYTES$}")));
         }
-        let counted = account(&mut client, "overhead") - overhead_before;
+        let counted = account(&mut client, "caches") - caches_before;
         let other = account(&mut client, "other") - other_before;
         assert!(counted > (ENTRIES * NAME_BYTES) as i64, "{settings}: {counted} bytes count");
         assert!(other < counted / 3, "{settings}: {counted} bytes count, and {other} do not");
@@ -166,7 +166,7 @@ fn command_logs_and_acl_log_count_but_make_no_read_evict() {
         });
         run_all(&mut client, &["CONFIG SET slowlog-log-slower-than -1", reset]);
         eventually("the log's memory is freed", || {
-            (account(&mut client, "overhead") < overhead_before + 16 * KB).then_some(())
+            (account(&mut client, "caches") < caches_before + 16 * KB).then_some(())
         });
     }
 }
@@ -180,14 +180,14 @@ fn shortening_the_slow_log_frees_its_memory_before_keys_are_evicted() {
         run_all(&mut client, &["DEBUG POPULATE 10000"]);
         leave_room(&node, 512 * KB);
         run_all(&mut client, &["CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 10000"]);
-        let overhead_before = account(&mut client, "overhead");
+        let caches_before = account(&mut client, "caches");
         for _ in 0..100 {
             client.pipeline(&vec![vec!["GET", "key"]; 100]);
         }
-        assert!(account(&mut client, "overhead") > overhead_before + 1024 * KB);
+        assert!(account(&mut client, "caches") > caches_before + 1024 * KB);
         config_set(&node, "slowlog-max-len", length);
         run_all(&mut client, &["SET next write"]);
-        assert!(account(&mut client, "overhead") < overhead_before + 64 * KB);
+        assert!(account(&mut client, "caches") < caches_before + 64 * KB);
         assert_eq!(number(&node, "evicted_keys"), 0);
     }
 }

@@ -1,9 +1,9 @@
 //! ACL LOG: the latest denials of all workers, behind one lock that permitted commands never take.
 
-use std::collections::VecDeque;
-
 use ringfort_heap::buffer_bytes;
 use ringfort_resp::Reply;
+
+use super::bounded_log::{BoundedLog, LogEntry};
 
 /// A repeated denial is counted in its existing ACL LOG entry if that is among this many latest
 /// entries and at most `RECENT_MS` old.
@@ -71,11 +71,8 @@ pub(crate) struct Refusal<'a> {
 
 #[derive(Debug, Default)]
 pub struct Log {
-    /// The entries of ACL LOG, newest first.
-    entries: VecDeque<Entry>,
+    log: BoundedLog<Entry>,
     next_id: i64,
-    /// The memory that the entries point to.
-    entry_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -92,7 +89,7 @@ struct Entry {
     client_line: String,
 }
 
-impl Entry {
+impl LogEntry for Entry {
     fn memory_bytes(&self) -> usize {
         let sizes = self.what.iter().map(Vec::capacity).chain([self.client_line.capacity()]);
         sizes.map(buffer_bytes).sum()
@@ -101,18 +98,18 @@ impl Entry {
 
 impl Log {
     pub fn reset(&mut self) {
-        self.entries = VecDeque::new();
-        self.entry_bytes = 0;
+        self.log.shrink(0);
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.entry_bytes + buffer_bytes(self.entries.capacity() * size_of::<Entry>())
+        self.log.memory_bytes()
     }
 
     /// Writes the reply to ACL LOG, with the latest `count` entries.
     pub fn write(&self, reply: &mut Reply, count: usize, now_ms: i64) {
-        reply.array(self.entries.len().min(count));
-        for entry in self.entries.iter().take(count) {
+        let entries = self.log.entries();
+        reply.array(entries.len().min(count));
+        for entry in entries.iter().take(count) {
             reply.map(10);
             reply.field("count").int(entry.count);
             let names = ["reason", "context", "object", "username"];
@@ -129,11 +126,11 @@ impl Log {
 
     /// Fills in the description of `client` in the entries that lack it.
     pub(crate) fn describe_client(&mut self, client: u64, line: &str) {
-        for entry in &mut self.entries {
+        let describe = |entry: &mut Entry| entry.client_line = truncated(line);
+        for index in 0..self.log.entries().len() {
+            let entry = &self.log.entries()[index];
             if entry.client_id == client && entry.client_line.is_empty() {
-                self.entry_bytes -= entry.memory_bytes();
-                entry.client_line = line.chars().take(NAME_BYTES_MAX).collect();
-                self.entry_bytes += entry.memory_bytes();
+                self.log.update(index, describe);
             }
         }
     }
@@ -147,14 +144,13 @@ impl Log {
         now_ms: i64,
         entries_max: usize,
     ) {
-        let client_line = line.chars().take(NAME_BYTES_MAX).collect();
+        let client_line = truncated(line);
         let Refusal { denied, context, object, user } = *refusal;
         let what = [denied.word().as_bytes(), context.word().as_bytes(), object, user];
         let what = what.map(|text| text[..text.len().min(NAME_BYTES_MAX)].to_vec());
         let is_same = |entry: &Entry| entry.what == what && now_ms - entry.updated_ms <= RECENT_MS;
-        let known = self.entries.iter().take(RECENT_ENTRIES).position(is_same);
-        let known = known.and_then(|at| self.entries.remove(at));
-        self.entry_bytes -= known.as_ref().map_or(0, Entry::memory_bytes);
+        let known = self.log.entries().iter().take(RECENT_ENTRIES).position(is_same);
+        let known = known.and_then(|at| self.log.remove(at));
         let entry = match known {
             Some(known) => Entry {
                 count: known.count + 1,
@@ -177,13 +173,12 @@ impl Log {
                 }
             }
         };
-        self.entry_bytes += entry.memory_bytes();
-        self.entries.push_front(entry);
-        let kept = self.entries.len().min(entries_max);
-        for dropped in self.entries.drain(kept..) {
-            self.entry_bytes -= dropped.memory_bytes();
-        }
-        // The limit may have been lowered. The next entry needs room before the oldest is dropped.
-        self.entries.shrink_to(entries_max.saturating_add(1));
+        self.log.add(entry, entries_max);
+        // The limit may have been lowered.
+        self.log.shrink(entries_max);
     }
+}
+
+fn truncated(client_line: &str) -> String {
+    client_line.chars().take(NAME_BYTES_MAX).collect()
 }

@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use ringfort_heap::buffer_bytes;
 use ringfort_resp::args::Args;
 
+use super::bounded_log::{BoundedLog, LogEntry};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandLogKind {
     Slow,
@@ -67,27 +69,20 @@ pub(crate) type EntryId = (CommandLogKind, u64);
 /// One worker's command logs.
 #[derive(Debug, Default)]
 pub struct CommandLogs {
-    /// The entries of each [`CommandLogKind`], newest first.
-    logs: [VecDeque<CommandLogEntry>; 3],
+    /// The log of each [`CommandLogKind`].
+    logs: [BoundedLog<CommandLogEntry>; 3],
     /// The entries that still lack their client's address, each with the client's ID. The address
     /// cannot be looked up at once, because a connection is out of the table while its commands
     /// run.
     unnamed: Vec<(EntryId, u64)>,
-    /// The memory of `logs`.
-    bytes: usize,
 }
 
-impl CommandLogEntry {
+impl LogEntry for CommandLogEntry {
     fn memory_bytes(&self) -> usize {
         let list_bytes = self.args.capacity() * size_of::<Vec<u8>>();
         let sizes = [list_bytes, self.peer.capacity(), self.name.capacity()];
         self.args.iter().map(Vec::capacity).chain(sizes).map(buffer_bytes).sum()
     }
-}
-
-/// Returns the memory of a log, without what its entries point to.
-fn list_bytes(log: &VecDeque<CommandLogEntry>) -> usize {
-    buffer_bytes(log.capacity() * size_of::<CommandLogEntry>())
 }
 
 impl CommandCost {
@@ -103,48 +98,25 @@ impl CommandCost {
 impl CommandLogs {
     /// Returns the entries of one log, newest first.
     pub(crate) fn entries(&self, kind: CommandLogKind) -> &VecDeque<CommandLogEntry> {
-        &self.logs[kind as usize]
+        self.logs[kind as usize].entries()
     }
 
     #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes
+        self.logs.iter().map(BoundedLog::memory_bytes).sum()
     }
 
-    /// Adds an entry, and drops the oldest ones beyond `entries_max`, which must not be 0.
     pub(crate) fn add(&mut self, kind: CommandLogKind, entry: CommandLogEntry, entries_max: usize) {
-        // Dropping first keeps a full log from doubling its capacity.
-        self.drop_oldest(kind, entries_max - 1);
-        let log = &mut self.logs[kind as usize];
-        self.bytes -= list_bytes(log);
-        self.bytes += entry.memory_bytes();
-        log.push_front(entry);
-        self.bytes += list_bytes(log);
+        self.logs[kind as usize].add(entry, entries_max);
     }
 
-    /// Drops the oldest entries beyond `entries_max`, and frees the room that they had in the list.
     pub(crate) fn shrink(&mut self, kind: CommandLogKind, entries_max: usize) {
-        self.drop_oldest(kind, entries_max);
-        let log = &mut self.logs[kind as usize];
-        self.bytes -= list_bytes(log);
-        log.shrink_to(entries_max);
-        self.bytes += list_bytes(log);
-    }
-
-    fn drop_oldest(&mut self, kind: CommandLogKind, entries_max: usize) {
-        let log = &mut self.logs[kind as usize];
-        let kept = log.len().min(entries_max);
-        for dropped in log.drain(kept..) {
-            self.bytes -= dropped.memory_bytes();
-        }
+        self.logs[kind as usize].shrink(entries_max);
     }
 
     pub(crate) fn annotate_newest(&mut self, kind: CommandLogKind, note: &str) {
-        if let Some(entry) = self.logs[kind as usize].front_mut() {
-            self.bytes -= entry.memory_bytes();
-            entry.args.push(format!("... ({note})").into_bytes());
-            self.bytes += entry.memory_bytes();
-        }
+        let note = format!("... ({note})").into_bytes();
+        self.logs[kind as usize].update(0, |entry| entry.args.push(note));
     }
 
     /// Notes that an entry is to get the address of `client`, which is on this worker.
@@ -163,10 +135,9 @@ impl CommandLogs {
     }
 
     pub(crate) fn name_entry(&mut self, (kind, id): EntryId, known: (String, String)) {
-        if let Some(entry) = self.logs[kind as usize].iter_mut().find(|entry| entry.id == id) {
-            self.bytes -= entry.memory_bytes();
-            (entry.peer, entry.name) = known;
-            self.bytes += entry.memory_bytes();
+        let log = &mut self.logs[kind as usize];
+        if let Some(index) = log.entries().iter().position(|entry| entry.id == id) {
+            log.update(index, |entry| (entry.peer, entry.name) = known);
         }
     }
 }

@@ -39,7 +39,7 @@ impl Accounts {
             ("backlog", ledger.backlog),
             ("clients", ledger.clients),
             ("caches", ledger.caches),
-            ("overhead", ledger.overhead + ledger.diagnostics + directory_bytes),
+            ("overhead", ledger.overhead + directory_bytes),
         ];
         let queries = &worker.node().shared.queries;
         let lua_bytes = summary.scripts_bytes + worker.shared().stateful_libraries.memory_bytes();
