@@ -431,7 +431,7 @@ impl<N: Node> Worker<N> {
             let locks = self.keyspace().lock_set();
             match still_waiting {
                 None => round.leave(place),
-                Some(request) if self.busy_error_for(place.stripes()).is_some() => {
+                Some(request) if !would_fail && self.busy_error_for(place.stripes()).is_some() => {
                     round.keep_without_ticket(request, place)
                 }
                 Some(request) => round.keep(request, place, locks, self.server().now().mono_us),
