@@ -97,6 +97,18 @@ impl Machine {
         }
     }
 
+    /// Discards the answers that a restarted primary got while it was loading. It reported no data
+    /// then, so a replica may have begun an election, which a ping with the loaded offset ends.
+    pub(super) fn note_loaded(&mut self) {
+        if let Some(pending) = &mut self.pending_confirmation
+            && pending.has_restarted
+        {
+            // A ping with the old offset may have been sent in this millisecond.
+            pending.since_ms = self.now_ms + 1;
+            pending.confirmed_ms = None;
+        }
+    }
+
     /// Discards the answers so far, because this primary may have been replaced since. A restarted
     /// primary must still compare its data with its replicas' afterwards.
     fn restart_confirmation(&mut self) {

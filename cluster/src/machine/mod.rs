@@ -441,6 +441,9 @@ impl Machine {
             facts.needs_primary.then(|| self.needs_primary_ms.unwrap_or(now_ms));
         self.note_copy();
         self.note_streamed_offset();
+        if !had_data && self.offset() > 0 {
+            self.note_loaded();
+        }
         // Nodes hide a replica without data from clients, so tell them as soon as it has some.
         let has_first_data = !had_data && self.myself().is_replica() && self.offset() > 0;
         self.todo.broadcast |= has_first_data;

@@ -245,6 +245,26 @@ fn primary_that_kept_its_data_resumes_soon_after_a_restart() {
     assert!(world.all_see_owner(0));
 }
 
+/// Regression: the replica began an election while its primary was loading. The primary resumed
+/// after its load, and lost its next writes when the replica won.
+#[test]
+fn a_primary_that_resumes_after_loading_is_not_replaced() {
+    let mut world = cluster(1);
+    world.hosts[0].data.save();
+    world.kill(0);
+    world.run_ms(100);
+    // The replica's requests for votes arrive late.
+    world.network.partitions.blocked.extend([(3, 1), (3, 2)]);
+    let epoch = world.machine(3).state().current_epoch;
+    world.sync_ms_max = 1000;
+    world.start(0);
+    world.run_until("it takes writes", |world| world.takes_writes(0));
+    assert!(world.machine(3).state().current_epoch > epoch, "the replica has asked for votes");
+    world.network.partitions.heal();
+    world.run_ms(NODE_TIMEOUT_MS);
+    assert!(world.all_see_owner(0));
+}
+
 #[test]
 fn dead_replica_delays_a_restarted_primary_only_briefly() {
     let mut world = cluster(1);
