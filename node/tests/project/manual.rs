@@ -1,27 +1,21 @@
 //! Runs the shell examples of the README and `docs/` exactly as they are written.
 //!
 //! All `sh` blocks of a page run back to back in one shell, in an empty directory. No line may
-//! fail, and a line that ends with `# → text` must print that text. Each page runs in its own
-//! network and PID namespaces, so that its ports are free and no process outlives the test.
-//! No example may touch a server on the default port.
+//! fail, and a line that ends with `# → text` must print that text. No example may touch a
+//! server on the default port.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
+use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
-use crate::common::node::{TemporaryDirectory, built_binary};
-use crate::common::skip::skip;
+use super::namespaces::run_isolated;
 
 /// Commands in the manual's examples that the test skips, because the Makefile has already
 /// installed the tools and built the binary.
 const NOT_HERE: &[&str] = &["sudo apt-get", "cargo install"];
 
 /// Starts a Redis on the default port, as a reader may have one.
-const BEFORE: &str = "set -e
-ip link set lo up
-redis-server --save '' --pidfile redis.pid --daemonize yes
+const BEFORE: &str = "redis-server --save '' --pidfile redis.pid --daemonize yes
 until redis-cli config resetstat 2> /dev/null; do sleep 0.02; done";
 
 /// Fails if that Redis has stopped, or has had any other client.
@@ -33,40 +27,7 @@ fn check(page: &str) {
     let blocks = text.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let lines: Vec<String> = blocks.flat_map(str::lines).map(checked).collect();
     assert!(!lines.is_empty(), "{page} has no commands");
-    let directory = TemporaryDirectory::new();
-    let script = directory.path().join("page.sh");
-    fs::write(&script, [BEFORE, &lines.join("\n"), AFTER].join("\n")).unwrap();
-    let path = format!(
-        "{}:{}",
-        built_binary().parent().unwrap().display(),
-        std::env::var("PATH").unwrap()
-    );
-    let output = directory.path().join("output");
-    // Root avoids a user namespace, where its rings would count against the locked memory limit.
-    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    let as_user: &[&str] = if is_root { &[] } else { &["--user", "--map-root-user"] };
-    let run = |arguments: &[&str]| {
-        let file = File::create(&output).unwrap();
-        let status = Command::new("unshare")
-            .args(as_user)
-            .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
-            .args(arguments)
-            .env("PATH", &path)
-            .env("TMPDIR", directory.path())
-            .current_dir(directory.path())
-            .stdin(Stdio::null())
-            .stdout(file.try_clone().unwrap())
-            .stderr(file)
-            .status();
-        status.unwrap().success()
-    };
-    if !run(&["true"]) {
-        skip("this system does not allow namespaces");
-        return;
-    }
-    let is_done = run(&["timeout", "240", "bash", "page.sh"]);
-    let output = String::from_utf8_lossy(&fs::read(&output).unwrap()).into_owned();
-    assert!(is_done, "{page}:\n{output}");
+    run_isolated(&[BEFORE, &lines.join("\n"), AFTER].join("\n"));
 }
 
 /// Converts a `line` of a shell example in the manual into shell code for the test. A line that

@@ -3,6 +3,8 @@
 mod acyclic_imports;
 mod layout;
 mod manual;
+mod namespaces;
+mod procedures;
 mod references;
 mod released_files;
 mod released_names;
