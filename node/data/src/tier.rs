@@ -79,16 +79,17 @@ pub fn create(config: &Config) -> Result<Option<Arc<SharedTier>>, String> {
     Ok(Some(Arc::new(tier)))
 }
 
-/// Aborts the transfers whose records leave the tier no room, if they depend on a peer, which may
-/// stall for any time. Clients can wait for a save to a file, but a replica would lose its link.
+/// Aborts the transfers whose records leave the tier no room, if they depend on a peer that has
+/// stalled. Clients can wait for any other snapshot, but a replica would lose its link.
 pub fn abort_transfers_if_blocked(worker: &mut Worker) {
     if worker.tier().is_none_or(|tier| tier.shared().tier().room() != Room::Blocked) {
         return;
     }
     fail_stalled_exports(worker);
     let is_sync = worker.node().shared.persistence.snapshot_replicas().is_some();
+    let is_stalled = is_sync && !ringfort_links::is_sync_advancing(worker);
     let is_replica = worker.keyspace().settings.is_replica;
-    if (is_sync || is_replica) && snapshot::abort_without_stopping_writes(worker) {
+    if (is_stalled || is_replica) && snapshot::abort_without_stopping_writes(worker) {
         ringfort_server::warning!(
             "Aborting the snapshot: the tier has no room for both its values and the newer ones. \
              Raise tier-size."

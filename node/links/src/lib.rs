@@ -59,6 +59,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub use ack::{NextAck, next_ack};
 pub use link::PrimaryLink;
 pub use peers::Peers;
+pub use progress::is_sync_advancing;
 use ringfort_apply::history::History;
 use ringfort_cluster::id::NodeId;
 use ringfort_config::Config;

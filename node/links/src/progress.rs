@@ -10,12 +10,17 @@ use crate::{Context, ReplicaStage, transfers};
 /// The shortest interval over which the rate is measured.
 const SAMPLE_MS_MIN: u64 = 500;
 
+/// A slower sync counts as stalled, because clients that wait for it would hardly be served.
+const ADVANCING_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+
 /// Measures the bytes per second that full syncs send and receive.
 #[derive(Debug, Default)]
 pub struct RateMeter {
     sampled_ms: u64,
     sampled_bytes: u64,
     bytes_per_second: u64,
+    /// When the rate was last at least [`ADVANCING_BYTES_PER_SECOND_MIN`].
+    advanced_ms: Option<u64>,
 }
 
 impl RateMeter {
@@ -23,7 +28,14 @@ impl RateMeter {
         let elapsed_ms = now_ms - self.sampled_ms;
         if elapsed_ms >= SAMPLE_MS_MIN {
             let bytes_per_second = (bytes - self.sampled_bytes) * 1000 / elapsed_ms;
-            *self = RateMeter { sampled_ms: now_ms, sampled_bytes: bytes, bytes_per_second };
+            let has_advanced = bytes_per_second >= ADVANCING_BYTES_PER_SECOND_MIN;
+            let advanced_ms = if has_advanced { Some(now_ms) } else { self.advanced_ms };
+            *self = RateMeter {
+                sampled_ms: now_ms,
+                sampled_bytes: bytes,
+                bytes_per_second,
+                advanced_ms,
+            };
         }
     }
 }
@@ -33,6 +45,13 @@ pub fn measure_rate(cx: &impl Context) {
     let replication = &cx.replication().shared;
     let bytes = replication.counters.sync_bytes.load(Relaxed);
     lock(&replication.sync_rate).sample(bytes, cx.now().mono_ms());
+}
+
+/// Returns whether a full sync has been fast enough lately for clients to wait for it.
+pub fn is_sync_advancing(cx: &impl Context) -> bool {
+    const PAUSE_MS_MAX: u64 = 3000;
+    let advanced_ms = lock(&cx.replication().shared.sync_rate).advanced_ms;
+    advanced_ms.is_some_and(|ms| cx.now().mono_ms() < ms + PAUSE_MS_MAX)
 }
 
 /// Returns the progress of each full sync that this node sends.

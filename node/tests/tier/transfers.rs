@@ -159,6 +159,36 @@ fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
     assert_filled(&node, KEYS, VALUE_BYTES + 1);
 }
 
+/// Regression: a sync that advances must not be aborted, or a busy node never gets a replica.
+#[test]
+fn writers_wait_for_an_advancing_sync_that_leaves_the_tier_no_room() {
+    let start = limited(4).option("--tier-size", "56mb").option("--rdbcompression", "no");
+    let start = start.option("--maxmemory-policy", "allkeys-lru");
+    let node = start.option("--repl-diskless-sync-delay", "0").node();
+    fill(&node, 2 * KEYS, VALUE_BYTES);
+    let relay = ThrottledRelay::to(node.port(), u64::MAX);
+    relay.limit_rate(4 * MB);
+    let replica = Server::Ours(1).node();
+    follow_port(&replica, relay.port());
+    eventually("the sync advances", || {
+        (number(&node, "full_sync_bytes_per_second") > MB as i64).then_some(())
+    });
+    std::thread::scope(|scope| {
+        // In the order of the file, the writer would only follow the snapshot.
+        let set_scattered = |number: u64, _| {
+            let key = format!("key:{}", number * 7919 % (2 * KEYS)).into_bytes();
+            vec![b"SET".to_vec(), key, value(number, VALUE_BYTES)]
+        };
+        let mut client = node.connect();
+        scope.spawn(move || for_each_key(&mut client, 0..KEYS, set_scattered));
+        wait_for_info(&node, "tier_status", "blocked");
+        relay.limit_rate(100 * MB);
+    });
+    wait_for_link(&replica);
+    assert_same_data(&[&node, &replica]);
+    assert!(!node.log().contains("Aborting the snapshot"), "{}", node.log());
+}
+
 /// Regression: the save was aborted, and its failure stopped all writes.
 #[test]
 fn writers_wait_for_a_save_that_leaves_the_tier_no_room() {
