@@ -148,8 +148,14 @@ pub trait Node: Sized + 'static {
     /// Returns whether this worker holds back output until replicas have the writes that it reveals.
     fn is_synchronous_primary(worker: &Worker<Self>) -> bool;
 
-    /// Called on a synchronous primary for each subscriber that gets a keyspace event.
-    fn on_key_event(worker: &mut Worker<Self>, subscriber: Token);
+    /// Returns whether a message that announces a write must wait for an fsync or for the quorum.
+    fn holds_messages(worker: &Worker<Self>) -> bool;
+
+    /// Makes the output of a `subscriber` wait, because it has got such a message.
+    fn hold_message(worker: &mut Worker<Self>, subscriber: Token);
+
+    /// Called for a subscriber that may have got such messages while it runs a command.
+    fn on_messages_appended(worker: &Worker<Self>, subscriber: &mut Connection<Self>);
 
     /// Returns whether this node is a replica that may evict keys now.
     fn may_evict_as_replica(worker: &Worker<Self>) -> bool;

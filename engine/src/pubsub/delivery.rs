@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use ringfort_core::clients::pubsub::{Publication, SubscriptionKind, Version};
-use ringfort_core::keyspace::notify::is_event_channel;
 use ringfort_net::Token;
 use ringfort_server::{Message, Scheduler, subscribe};
 
@@ -27,6 +26,7 @@ impl<N: Node> Worker<N> {
                     publication.kind,
                     &publication.channel,
                     &publication.message,
+                    publication.follows_write,
                 );
             }
             return;
@@ -69,6 +69,7 @@ impl<N: Node> Worker<N> {
                 publication.kind,
                 &publication.channel,
                 &publication.message,
+                publication.follows_write,
             );
             if publication.note_delivered() {
                 bytes += publication.bytes();
@@ -86,22 +87,26 @@ impl<N: Node> Worker<N> {
         kind: SubscriptionKind,
         channel: &[u8],
         message: &[u8],
+        follows_write: bool,
     ) {
         let (pubsub, server) = self.pubsub_and_server();
         subscribe::deliver(server, &pubsub.subscribers, version, kind, channel, message);
-        if N::is_synchronous_primary(self) && is_event_channel(channel) {
-            self.report_event_receivers(version, channel);
+        if follows_write && N::holds_messages(self) {
+            self.report_receivers(version, kind, channel);
         }
     }
 
-    /// Tells the node which of this worker's clients have received an event on `channel`.
+    /// Tells the node which of this worker's clients have received a message on `channel`.
     #[cold]
-    fn report_event_receivers(&mut self, version: Version, channel: &[u8]) {
+    fn report_receivers(&mut self, version: Version, kind: SubscriptionKind, channel: &[u8]) {
         let subscribers = &self.pubsub().subscribers;
-        let by_name = subscribers.receivers(SubscriptionKind::Channel, channel, version);
-        let by_pattern = subscribers.matching(channel, version).flat_map(|(_, clients)| clients);
-        for subscriber in by_name.chain(by_pattern).collect::<Vec<_>>() {
-            N::on_key_event(self, Token(subscriber.0));
+        let mut receivers: Vec<_> = subscribers.receivers(kind, channel, version).collect();
+        if kind == SubscriptionKind::Channel {
+            receivers
+                .extend(subscribers.matching(channel, version).flat_map(|(_, clients)| clients));
+        }
+        for subscriber in receivers {
+            N::hold_message(self, Token(subscriber.0));
         }
     }
 }

@@ -58,7 +58,7 @@ impl<N: Node> Worker<N> {
             let channel = channel.concat();
             let audience = subscriptions.audience(&channel);
             if audience.counted.receivers > 0 {
-                publications.push(audience.address(message));
+                publications.push(audience.address(message, true));
             }
         };
         for event in events {
@@ -73,7 +73,7 @@ impl<N: Node> Worker<N> {
         let (audience, guard) =
             directory.count(self.server().id(), published_kind(command), channel);
         let is_needed = audience.counted.receivers > 0 || self.is_clustered();
-        let publication = audience.address(if is_needed { &command.args[2] } else { b"" });
+        let publication = audience.address(if is_needed { &command.args[2] } else { b"" }, true);
         let held = directory.hold(guard, publication);
         self.keyspace_mut().events.push_message(held);
         // The cluster bus also delivers the message to replicas.

@@ -100,7 +100,8 @@ impl<N: Node> Worker<N> {
         }
         self.server_mut().feed_monitors(connection, command);
         let forward = |worker: &mut Self| N::forward_published(worker, kind, args);
-        let receivers = self.publish(kind, &args[1], &args[2], forward);
+        let receivers =
+            self.publish(kind, &args[1], &args[2], connection.acknowledges_writes(), forward);
         let client = connection.id();
         self.answer_publish(connection, command, client, receivers);
         self.deliver_to_subscriber(index, connection);
@@ -110,7 +111,7 @@ impl<N: Node> Worker<N> {
     /// Publishes the message of a PUBLISH or SPUBLISH from a primary's stream.
     pub(crate) fn apply_publish(&mut self, command: &Command, client: u64) {
         self.server_mut().clock_mut().start_timing();
-        self.publish(published_kind(command), &command.args[1], &command.args[2], |_| {});
+        self.publish(published_kind(command), &command.args[1], &command.args[2], false, |_| {});
         self.count_command(command, client, false);
     }
 
@@ -140,6 +141,7 @@ impl<N: Node> Worker<N> {
             return;
         }
         self.deliver_all_messages();
+        N::on_messages_appended(self, connection);
         if connection.session().reply_mode == ReplyMode::On {
             self.server_mut().connections_mut().deliver_deferred_pushes(index, connection);
         }
@@ -147,11 +149,13 @@ impl<N: Node> Worker<N> {
 
     /// Sends a message to its subscribers on this node, and returns their number. `forward` passes
     /// it on to other nodes, whose subscribers then see the channel's messages in the same order.
+    /// `follows_write` says whether the publisher has a write whose reply is not sent yet.
     pub fn publish(
         &mut self,
         kind: SubscriptionKind,
         channel: &[u8],
         message: &[u8],
+        follows_write: bool,
         forward: impl FnOnce(&mut Self),
     ) -> usize {
         let directory = Rc::clone(&self.pubsub().directory);
@@ -162,9 +166,9 @@ impl<N: Node> Worker<N> {
             // No other worker sees the order, so the message needs no copy.
             self.deliver_all_messages();
             drop(guard);
-            self.deliver(audience.version, kind, channel, message);
+            self.deliver(audience.version, kind, channel, message, follows_write);
         } else if !workers.is_empty() {
-            self.send_messages(vec![audience.address(message)]);
+            self.send_messages(vec![audience.address(message, follows_write)]);
         }
         audience.counted.receivers
     }

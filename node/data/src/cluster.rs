@@ -130,7 +130,7 @@ impl Data for NodeData {
         // A channel's messages keep their order, because they pass through one worker.
         let to = slot_of(&channel).worker(control.server().workers());
         let publish = move |worker: &mut Worker| {
-            worker.publish(kind, &channel, &message, |_| {});
+            worker.publish(kind, &channel, &message, false, |_| {});
             worker.shared().bus_message_bytes.fetch_sub(bytes, Relaxed);
         };
         control.send(to, Message::post(publish));

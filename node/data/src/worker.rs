@@ -292,8 +292,17 @@ impl ringfort_engine::Node for DataNode {
         worker.node().replication.is_synchronous_primary()
     }
 
-    fn on_key_event(worker: &mut Worker, subscriber: Token) {
-        gate::note_event(worker, subscriber);
+    #[inline]
+    fn holds_messages(worker: &Worker) -> bool {
+        worker.node().replication.may_hold_reads()
+    }
+
+    fn hold_message(worker: &mut Worker, subscriber: Token) {
+        barrier::note_message(worker, subscriber);
+    }
+
+    fn on_messages_appended(worker: &Worker, subscriber: &mut Connection) {
+        subscriber.note_writes(false, barrier::awaits_fsync(worker));
     }
 
     fn may_evict_as_replica(worker: &Worker) -> bool {

@@ -39,13 +39,34 @@ pub fn configure(cx: &mut impl Context) {
 /// reply to a command that reads data waits for the AOF, like that to a write.
 #[inline(never)]
 pub fn note_read<C: Context>(cx: &C, connection: &mut Connection<C>, command: &Command) {
-    // A replica's crash loses no write of its primary. A failing AOF would keep all reads from
-    // being answered.
-    if cx.keyspace().settings.is_replica || cx.persistence().aof().is_stuck() {
+    if is_exempt(cx) {
         return;
     }
     let reads = connection.session().runs_any(command, |command| command.spec.uses_data());
     connection.note_writes(false, reads);
+}
+
+/// A replica's crash loses no write of its primary. A failing AOF would keep all reads from being
+/// answered.
+fn is_exempt(cx: &impl Context) -> bool {
+    cx.keyspace().settings.is_replica || cx.persistence().aof().is_stuck()
+}
+
+/// Returns whether output that reveals a write must wait for its fsync.
+pub fn awaits_fsync(cx: &impl Context) -> bool {
+    cx.replication().gate.syncs_each_write() && !is_exempt(cx)
+}
+
+/// Makes a subscriber's output wait for the write that a message or keyspace event announces.
+pub fn note_message(cx: &mut impl Context, subscriber: Token) {
+    let Some(index) = cx.server().index_of(subscriber) else { return };
+    if cx.replication().gate.is_open() {
+        gate::note_message(cx, index, subscriber);
+    }
+    let awaits_fsync = awaits_fsync(cx);
+    if let Some(connection) = cx.server_mut().connection(index) {
+        connection.note_writes(false, awaits_fsync);
+    }
 }
 
 /// Returns `bytes` if they may be sent now, and otherwise holds them.

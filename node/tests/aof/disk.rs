@@ -10,7 +10,7 @@ use crate::common::append_only::{
     LOAD_FUNCTION, aof_directory, appending, assert_survives_a_kill, files, kill, rewrite, run_all,
     wait_for_info, wait_for_rewrite,
 };
-use crate::common::client::words;
+use crate::common::client::{frame, words};
 use crate::common::cluster::member;
 use crate::common::disk::{InjectedDiskFault, cut_power, on_faulty_disk};
 use crate::common::node::TemporaryDirectory;
@@ -71,6 +71,29 @@ fn with_always_all_writes_wait_for_fsync() {
     assert!(writers.iter_mut().all(is_unanswered));
     InjectedDiskFault::SyncHangs.end(&node);
     assert!(writers.iter_mut().all(|writer| !writer.read().is_error()));
+}
+
+/// Regression: with `appendfsync always`, a message must not announce a write before its fsync.
+#[test]
+fn with_always_messages_wait_for_the_fsync_of_their_writes() {
+    let script = "EVAL \"redis.call('SET', 'key', 1) redis.call('PUBLISH', 'news', 'done')\" 0";
+    let pipeline = ["SET key 1", "PUBLISH news done"];
+    let ways: [&[&str]; 3] = [&["MULTI", pipeline[0], pipeline[1], "EXEC"], &[script], &pipeline];
+    let node = faulty("always");
+    for way in ways {
+        let mut subscribers = [(); 4].map(|()| node.connect());
+        subscribers.iter_mut().for_each(|subscriber| run_all(subscriber, &["SUBSCRIBE news"]));
+        InjectedDiskFault::SyncHangs.begin(&node);
+        let before = offset(&node);
+        let mut writer = node.connect();
+        writer.send(&way.iter().flat_map(|line| frame(&words(line))).collect::<Vec<_>>());
+        eventually("it has run", || (offset(&node) > before).then_some(()));
+        assert!(subscribers.iter_mut().all(is_unanswered), "{way:?}");
+        InjectedDiskFault::SyncHangs.end(&node);
+        for subscriber in &mut subscribers {
+            assert_eq!(subscriber.read().texts(), ["message", "news", "done"]);
+        }
+    }
 }
 
 /// Regression: with `appendfsync always`, a client saw a write that a crash could still lose.

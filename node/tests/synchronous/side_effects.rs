@@ -48,6 +48,21 @@ fn assert_deletion_waits(
     assert_eq!(subscribers.each_mut().map(next_key), ["key"; 4]);
 }
 
+/// Regression: a script's message must not announce a write that a failover can still lose.
+#[test]
+fn the_messages_of_a_script_wait_for_its_commit() {
+    let [primary, replica] = pair();
+    let mut subscribers = [(); 4].map(|()| primary.connect());
+    subscribers.iter_mut().for_each(|subscriber| run_all(subscriber, &["SUBSCRIBE news"]));
+    let frozen = Stopped::stop(&replica);
+    let script = "redis.call('SET', KEYS[1], 1) return redis.call('PUBLISH', 'news', 'done')";
+    let mut writer = held(&primary, &format!("EVAL \"{script}\" 1 key"));
+    subscribers.iter_mut().for_each(assert_silent);
+    drop(frozen);
+    assert_eq!(writer.read(), Reply::Integer(4));
+    assert_eq!(subscribers.each_mut().map(next_key), ["done"; 4]);
+}
+
 #[test]
 fn blocked_clients_are_served_after_the_commit() {
     let [primary, replica] = pair();

@@ -65,6 +65,8 @@ pub struct Publication {
     pub message: Box<[u8]>,
     pub version: Version,
     pub workers: NumberSet,
+    /// Whether it may announce a write that is not durable yet, and so must wait like its reply.
+    pub follows_write: bool,
     /// The number of `workers` that have delivered it.
     deliveries: AtomicU64,
 }
@@ -101,13 +103,14 @@ pub struct Audience<'c> {
 
 impl Audience<'_> {
     /// Copies `message` for these receivers.
-    pub fn address(&self, message: &[u8]) -> Arc<Publication> {
+    pub fn address(&self, message: &[u8], follows_write: bool) -> Arc<Publication> {
         Arc::new(Publication {
             kind: self.kind,
             channel: self.channel.into(),
             message: message.into(),
             version: self.version,
             workers: self.counted.workers,
+            follows_write,
             deliveries: AtomicU64::new(0),
         })
     }

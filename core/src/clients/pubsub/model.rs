@@ -24,7 +24,7 @@ fn publish_in_unit(directory: &Directory, worker: usize, channels: &[&[u8]]) -> 
     let mut hold = |channel| {
         let (audience, guard) = directory.count(worker, Channel, channel);
         receivers += audience.counted.receivers;
-        directory.hold(guard, audience.address(b""))
+        directory.hold(guard, audience.address(b"", false))
     };
     let held: Vec<_> = channels.iter().map(|channel| hold(channel)).collect();
     let _guards = directory.lock_channels(channels.iter().copied());

@@ -106,6 +106,10 @@ impl Gate {
         self.may_hold_reads
     }
 
+    pub fn syncs_each_write(&self) -> bool {
+        self.syncs_each_write
+    }
+
     /// Records whether the node has an AOF with `appendfsync always`.
     pub fn set_syncs_each_write(&mut self, syncs_each_write: bool) {
         self.syncs_each_write = syncs_each_write;
@@ -220,11 +224,9 @@ fn note_other_command<C: Context>(cx: &mut C, connection: &Connection<C>, comman
     }
 }
 
-/// Makes a subscriber's output wait for the write that has caused a keyspace event.
-pub fn note_event(cx: &mut impl Context, subscriber: Token) {
-    if let Some(index) = cx.server().index_of(subscriber) {
-        gate(cx).widen(index, subscriber, 0, Scope::AnySlot).start = 0;
-    }
+/// Makes a subscriber's output wait for the commit of all writes so far.
+pub fn note_message(cx: &mut impl Context, index: ConnectionId, subscriber: Token) {
+    gate(cx).widen(index, subscriber, 0, Scope::AnySlot).start = 0;
 }
 
 /// Returns whether the connection has unsent replies that the gate may have to hold.
