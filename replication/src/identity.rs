@@ -98,7 +98,7 @@ impl PsyncRequest {
         self.replid.starts_with('?')
     }
 
-    fn names(&self, replid: &Replid) -> bool {
+    pub(crate) fn names(&self, replid: &Replid) -> bool {
         self.replid.eq_ignore_ascii_case(replid.as_str())
     }
 }

@@ -73,6 +73,29 @@ pub fn current_name(name: &str) -> &str {
     }
 }
 
+/// Returns the words of a `sentinel` line that say what it sets, without its value. Of two lines
+/// with the same subject, the later one wins, or is an error if [`is_unique`].
+pub fn subject(words: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let Some((name, arguments)) = words.split_first() else { return Vec::new() };
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    let name = current_name(&name);
+    let positions: &[usize] = match name {
+        "known-replica" => &[0, 1, 2],
+        "known-sentinel" => &[0, 3],
+        "rename-command" => &[0, 1],
+        _ if rank(name) == 0 => &[],
+        _ => &[0],
+    };
+    let keys = positions.iter().filter_map(|at| arguments.get(*at).cloned());
+    std::iter::once(name.into()).chain(keys).collect()
+}
+
+/// Whether a configuration may have only one line with this [`subject`].
+pub fn is_unique(subject: &[Vec<u8>]) -> bool {
+    let names = ["monitor", "known-replica", "known-sentinel", "rename-command"];
+    subject.first().is_some_and(|first| names.iter().any(|name| first == name.as_bytes()))
+}
+
 /// Returns the position of a `sentinel` directive in the order in which the configuration is
 /// applied. Lower ranks are read first.
 fn rank(name: &str) -> u8 {

@@ -6,6 +6,7 @@
 
 use super::action::Level;
 use super::info::Role;
+use super::lineage::Standing;
 use super::link::{NO_CANDIDATE, Renames, Request};
 use super::own::{LocalSentinel, PeerSentinel, Periods};
 use super::primary::Primary;
@@ -50,10 +51,16 @@ impl Primary {
             self.process.role == Role::Replica && now_ms > self.process.role_ms + patience_ms;
         let reboot_ms = self.settings.reboot_down_after_ms;
         let loads_too_long = self.rebooted_ms.is_some_and(|ms| now_ms > ms + reboot_ms);
-        let is_down = self.is_silent(own, silent_ms) || is_replica || loads_too_long;
+        let has_successor = self.has_successor();
+        let is_down =
+            self.is_silent(own, silent_ms) || is_replica || loads_too_long || has_successor;
         match (is_down, self.process.down_ms) {
             (true, None) => {
                 self.process.down_ms = Some(now_ms);
+                if has_successor {
+                    let more = " #it has restarted with less data than a replica";
+                    self.event(own, Level::Warning, "+data-loss-failover", more);
+                }
                 self.event(own, Level::Warning, "+sdown", "");
                 // Ask the replicas for their offsets now, so that the best one is known when it
                 // must be chosen.
@@ -77,7 +84,9 @@ impl Primary {
         let link = &mut self.replicas[at].process.link;
         link.close_hung(&mut own.out, &own.periods, down_after_ms);
         let silent_ms = link.silent_ms(now_ms);
-        let is_down = self.is_silent(own, silent_ms);
+        // The group's node is not at its address, and clients must not read from the stranger.
+        let is_stranger = self.replicas[at].process.standing == Standing::Stranger;
+        let is_down = self.is_silent(own, silent_ms) || is_stranger;
         let process = &mut self.replicas[at].process;
         if is_down == process.down_ms.is_some() {
             return;

@@ -225,15 +225,25 @@ impl Primary {
         /// How long a failover waits, before it picks a replica, for the replicas' INFO replies
         /// from after the primary went down.
         const PATIENCE_MS: u64 = 500;
+        /// After the primary's restart, a slow replica may be the one with the most data.
+        const PATIENCE_AFTER_RESTART_MS: u64 = 3000;
         let down_ms = self.process.down_ms.unwrap_or(0);
         let is_waited_for = |at: usize| {
             let process = &self.replicas[at].process;
-            process.link.is_connected() && process.informed_ms.is_none_or(|ms| ms < down_ms)
+            process.link.is_connected()
+                && process.down_ms.is_none()
+                && process.informed_ms.is_none_or(|ms| ms < down_ms)
         };
         let good = self.good_replicas(own, self.failover.kind);
-        if good.iter().any(|at| is_waited_for(*at))
-            && own.now_ms() < self.failover.since_ms + PATIENCE_MS
-        {
+        let waited_ms = own.now_ms() - self.failover.since_ms;
+        let must_wait = match self.restart {
+            // An outdated offset can keep the best replica from looking good.
+            Some(_) => {
+                (0..self.replicas.len()).any(is_waited_for) && waited_ms < PATIENCE_AFTER_RESTART_MS
+            }
+            None => good.iter().any(|at| is_waited_for(*at)) && waited_ms < PATIENCE_MS,
+        };
+        if must_wait {
             return;
         }
         let Some(at) = self.best_of(good) else {
@@ -258,37 +268,55 @@ impl Primary {
     fn good_replicas(&self, own: &LocalSentinel, kind: FailoverKind) -> Vec<usize> {
         let now_ms = own.now_ms();
         let periods = &own.periods;
-        // SDOWN is not set in TILT mode, so it can be much later than the last valid reply. It is
-        // the earlier of the two if the primary still replies but reports that it is a replica.
-        let valid_ping_ms = self.process.link.valid_ping_ms;
-        let down_for_ms = self.process.down_ms.map_or(0, |ms| now_ms - ms.min(valid_ping_ms));
+        // SDOWN is not set in TILT mode, so it can be much later than the last valid reply. A
+        // primary that has become a replica still replies, and did so up to one INFO period before
+        // this sentinel noticed.
+        let lost_ms = match self.process.role {
+            Role::Primary => self.process.link.valid_ping_ms,
+            Role::Replica => self.process.role_ms.saturating_sub(periods.info),
+        };
+        let down_for_ms = self.process.down_ms.map_or(0, |ms| now_ms - ms.min(lost_ms));
         let cut_off_ms_max = down_for_ms + self.settings.down_after_ms * 10;
         let info_ms_max = match self.process.down_ms {
             Some(_) => periods.ping * 5,
             None => periods.info * 3,
         };
+        // Any other replica would make the group lose the data that the failover is to save.
+        let is_outranked = self.restart.is_some() && self.process.info.is_outranked;
+        let needs_successor = is_outranked || self.has_successor();
         let is_good = |at: &usize| {
             let process = &self.replicas[*at].process;
+            let has_data = match needs_successor {
+                true => self.is_successor(*at),
+                false => process.info.link_down_ms <= cut_off_ms_max,
+            };
             process.down_ms.is_none()
+                && process.standing.is_trusted()
                 && process.link.is_connected()
                 && now_ms <= process.link.alive_ms + periods.ping * 5
                 && process.info.priority != Some(0)
                 && process.informed_ms.is_some_and(|ms| now_ms <= ms + info_ms_max)
-                && process.info.link_down_ms <= cut_off_ms_max
+                && has_data
                 && (kind != FailoverKind::Coordinated || process.info.is_linked)
         };
         (0..self.replicas.len()).filter(is_good).collect()
     }
 
     /// Returns the best of `replicas`, which are indexes, for promotion: the lowest priority
-    /// number, then the highest replication offset, then the smallest run ID.
+    /// number, then the highest replication offset, then the smallest run ID. Data comes before
+    /// priority if the primary has lost some, or a replica has none.
     fn best_of(&self, replicas: Vec<usize>) -> Option<usize> {
         replicas.into_iter().min_by_key(|at| {
             let process = &self.replicas[*at].process;
             let info = &process.info;
             let id = process.run_id.as_ref();
             let offset = Reverse(info.offset.unwrap_or(0));
-            (info.priority.unwrap_or(DEFAULT_PRIORITY), offset, id.is_none(), id)
+            let data = Reverse(match self.is_successor(*at) {
+                true => info.log_offset,
+                // Redis reports 1 before its first sync.
+                false => u64::from(info.offset.is_some_and(|offset| offset > 1)),
+            });
+            (data, info.priority.unwrap_or(DEFAULT_PRIORITY), offset, id.is_none(), id)
         })
     }
 

@@ -34,6 +34,28 @@ pub struct Info {
     pub is_announced: Option<bool>,
     /// Whether the node is running FAILOVER. `None` if it does not support that command.
     pub fails_over: Option<bool>,
+    pub is_loading: bool,
+    pub uptime_s: Option<u64>,
+    /// The number of keys in all databases.
+    pub keys: u64,
+    /// The number of keys in the last RDB that the node has loaded.
+    pub loaded_keys: Option<u64>,
+    pub replid: Option<String>,
+    /// The previous replication ID: that of a promoted replica's primary, or of a loaded file.
+    pub replid2: Option<String>,
+    /// The replication ID that a Ringfort node had before its restart.
+    pub restart_replid: Option<String>,
+    /// The ID of a member of a synchronous shard.
+    pub member_id: Option<String>,
+    /// The end of the node's replication log, in either role.
+    pub log_offset: u64,
+    /// The offset of the data with which a primary began, if it knows that.
+    pub start_offset: Option<u64>,
+    /// Whether the node can load its latest data without an offset: from an AOF, or from any file
+    /// before Redis 7.
+    pub omits_position: bool,
+    /// Whether the node itself has found that it restarted with less data than a replica.
+    pub is_outranked: bool,
 }
 
 impl Info {
@@ -42,9 +64,12 @@ impl Info {
         let mut info = Info::default();
         let mut host = None;
         let mut port = None;
+        let mut second_offset: Option<u64> = None;
         for line in text.lines() {
             let Some((name, value)) = line.split_once(':') else { continue };
             let is_on = || value == "1";
+            // Zeros stand for no ID.
+            let id = || value.contains(|digit| digit != '0').then(|| value.to_owned());
             match name {
                 "run_id" if is_plain(value) => info.run_id = Some(value.to_owned()),
                 "role" => {
@@ -66,27 +91,74 @@ impl Info {
                 "slave_repl_offset" => info.offset = value.parse().ok(),
                 "replica_announced" => info.is_announced = Some(is_on()),
                 "master_failover_state" => info.fails_over = Some(value != "no-failover"),
-                _ if is_replica_field(name) => info.replicas.extend(replica(value)),
+                "loading" => info.is_loading = is_on(),
+                "uptime_in_seconds" => info.uptime_s = value.parse().ok(),
+                "rdb_last_load_keys_loaded" => info.loaded_keys = value.parse().ok(),
+                "master_replid" => info.replid = id(),
+                "master_replid2" => info.replid2 = id(),
+                "restart_replid" => info.restart_replid = id(),
+                "quorum_member_id" => info.member_id = id(),
+                "master_repl_offset" => info.log_offset = value.parse().unwrap_or(0),
+                "second_repl_offset" => second_offset = value.parse().ok(),
+                "restart_repl_offset" => info.start_offset = value.parse().ok(),
+                "restart_status" => info.is_outranked = value == "outranked",
+                "aof_enabled" => info.omits_position |= is_on(),
+                "redis_version" => {
+                    info.omits_position |= major_version(value).is_some_and(|major| major < 7)
+                }
+                _ if is_numbered(name, "db") => info.keys = info.keys.saturating_add(keys(value)),
+                _ if is_numbered(name, "slave") => info.replicas.extend(replica(value)),
                 _ => {}
             }
         }
         info.primary = host.zip(port);
+        // The second offset counts from one.
+        info.start_offset = info.start_offset.or(second_offset.map(|next| next.saturating_sub(1)));
         info
+    }
+
+    /// Returns the IDs that show where the node's data comes from.
+    pub(super) fn ids(&self) -> impl Iterator<Item = &String> {
+        [&self.restart_replid, &self.replid2, &self.replid, &self.member_id].into_iter().flatten()
+    }
+
+    /// Whether this restarted primary has less data than a node of its former history, which is at
+    /// `offset` and has `keys`. False while it loads, because that is not known yet.
+    pub fn lacks_data(&self, offset: u64, keys: u64) -> bool {
+        match self.start_offset {
+            _ if self.is_loading || self.replid.is_none() => false,
+            Some(start_offset) => offset > start_offset,
+            // An intact AOF has writes that replicas lack, so it wins unless it is clearly smaller.
+            None if self.omits_position => offset > 0 && self.keys < keys.div_ceil(2),
+            None => offset > 0,
+        }
     }
 }
 
-/// Whether `name` is an INFO field that lists a replica, such as `slave0`.
-fn is_replica_field(name: &str) -> bool {
-    let number = name.strip_prefix("slave").unwrap_or_default();
+fn major_version(version: &str) -> Option<u32> {
+    version.split('.').next()?.parse().ok()
+}
+
+/// Parses the number of keys from `keys=3,expires=0,…`.
+fn keys(value: &str) -> u64 {
+    field(value, "keys").and_then(|keys| keys.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the value of `name` in a list such as `ip=127.0.0.1,port=6380`.
+fn field<'a>(list: &'a str, name: &str) -> Option<&'a str> {
+    list.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Whether `name` is `prefix` followed by a number, such as `slave0`.
+fn is_numbered(name: &str, prefix: &str) -> bool {
+    let number = name.strip_prefix(prefix).unwrap_or_default();
     !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Parses a replica's host and port from `ip=127.0.0.1,port=6380,state=online,…`.
 fn replica(value: &str) -> Option<(String, u16)> {
-    let field =
-        |name: &str| value.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
-    let host = field("ip").filter(|host| is_plain(host))?;
-    let port = field("port")?.parse().ok().filter(|port| *port > 0)?;
+    let host = field(value, "ip").filter(|host| is_plain(host))?;
+    let port = field(value, "port")?.parse().ok().filter(|port| *port > 0)?;
     Some((host.to_owned(), port))
 }
 
@@ -119,6 +191,26 @@ mod tests {
         assert_eq!((info.is_linked, info.link_down_ms), (false, 5000));
         assert_eq!((info.offset, info.priority), (Some(77), Some(100)));
         assert_eq!(info.is_announced, Some(true));
+    }
+
+    #[test]
+    fn a_restarted_primary_is_compared_by_offset_or_else_by_keys() {
+        // The replica is at offset 100, and has 10 keys.
+        let lacks = |fields: &str| {
+            let text =
+                format!("master_replid:a second_repl_offset:-1 {fields}").replace(' ', "\r\n");
+            Info::read(&text).lacks_data(100, 10)
+        };
+        assert!(lacks(""));
+        assert!(!lacks("loading:1"));
+        assert!(lacks("db0:keys=10"));
+        assert!(lacks("second_repl_offset:100 db0:keys=20"));
+        assert!(!lacks("second_repl_offset:101"));
+        assert!(lacks("aof_enabled:1 db0:keys=4"));
+        assert!(!lacks("aof_enabled:1 db0:keys=4 db1:keys=1"));
+        assert!(!lacks("redis_version:6.2.0 db0:keys=10"));
+        assert!(lacks("aof_enabled:1 db0:keys=10 restart_repl_offset:99"));
+        assert!(!lacks("restart_repl_offset:100"));
     }
 
     #[test]

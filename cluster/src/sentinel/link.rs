@@ -265,12 +265,20 @@ impl Link {
 
     /// Marks one of the sentinel's connections to a monitored process as closed, and schedules a
     /// reconnect with exponential backoff.
-    pub fn disconnected(&mut self, out: &mut SentinelOutput, connection: ConnectionId) {
+    pub fn disconnected(
+        &mut self,
+        out: &mut SentinelOutput,
+        connection: ConnectionId,
+        is_primary: bool,
+    ) {
         /// The sentinel's delay before it reconnects after the first connection failure. It doubles
         /// with each further failure.
         const PAUSE_MS: u64 = 50;
         const PAUSE_MS_MAX: u64 = 1000;
-        let pause_ms = (PAUSE_MS << self.failures.min(8)).min(PAUSE_MS_MAX);
+        /// A primary that returns without its files learns only from a hello that it must wait.
+        const PRIMARY_PAUSE_MS_MAX: u64 = 100;
+        let pause_ms_max = if is_primary { PRIMARY_PAUSE_MS_MAX } else { PAUSE_MS_MAX };
+        let pause_ms = (PAUSE_MS << self.failures.min(8)).min(pause_ms_max);
         let until_ms = out.now_ms + pause_ms;
         if self.commands.connection() == Some(connection) {
             self.failures += 1;

@@ -14,7 +14,8 @@
 //! | `link`, `watch` | connections to other processes, and the periodic commands sent on them |
 //! | `reports` | handling of a data node's INFO |
 //! | `hello`, `discovery` | discovery of other sentinels, and their messages |
-//! | `down` | failure detection |
+//! | `down`, `restart` | failure detection, including a primary that returns with less data |
+//! | `lineage` | nodes of other groups at this group's addresses |
 //! | `election`, `failover` | leader election and the failover steps |
 //! | `commands`, `settings`, `view` | replies to clients |
 //! | `conf` | the configuration file |
@@ -37,11 +38,13 @@ mod election;
 mod failover;
 mod hello;
 mod info;
+mod lineage;
 mod link;
 mod own;
 mod primary;
 mod process;
 mod reports;
+mod restart;
 mod scripts;
 mod settings;
 #[cfg(test)]
@@ -55,13 +58,16 @@ use std::net::IpAddr;
 pub use action::{Action, ConnectionId, Level};
 pub use address::is_ip;
 pub use commands::CommandEnv;
-pub use conf::{BadLine, Line, NAMES, current_name};
+pub use conf::{BadLine, Line, NAMES, current_name, is_unique, subject};
 pub use hello::{CHANNEL, Hello};
+pub use info::{Info, Role};
+use lineage::Standing;
 use link::{Login, Request};
 pub use own::SentinelOptions;
 use own::{ConnectionPeer, LocalSentinel};
 use primary::Primary;
 use process::Process;
+pub use restart::RESTART_PATIENCE_MS;
 use ringfort_resp::{RemoteError, Value};
 pub use scripts::ScriptExit;
 
@@ -157,12 +163,11 @@ impl Machine {
                 let login = Login::new(&self.own.id, user, password, renames);
                 if let Some((_, process)) = primary.process_of(number) {
                     process.link.connected(&mut self.own.out, connection, local_ip, &login);
-                    // The last INFO may have been blocked behind a hello's PUBLISH, because the
-                    // node is running FAILOVER.
+                    // Another process may have the address now.
+                    if process.standing != Standing::Stranger {
+                        process.standing = Standing::Unknown;
+                    }
                     process.ask_info(&mut self.own.out, &login.renames);
-                }
-                if primary.process.link.is_connected() {
-                    primary.publish_if_due(&mut self.own);
                 }
             }
         }
@@ -175,13 +180,15 @@ impl Machine {
         match self.own.out.owners.remove(&connection) {
             Some(ConnectionPeer::Sentinel(id)) => {
                 if let Some(peer) = self.own.peer_sentinels.get_mut(&id) {
-                    peer.link.disconnected(&mut self.own.out, connection);
+                    peer.link.disconnected(&mut self.own.out, connection, false);
                 }
             }
             Some(ConnectionPeer::Data { primary, number }) => {
                 let primary = self.primaries.get_mut(&primary);
-                if let Some((_, process)) = primary.and_then(|primary| primary.process_of(number)) {
-                    process.link.disconnected(&mut self.own.out, connection);
+                if let Some((replica, process)) =
+                    primary.and_then(|primary| primary.process_of(number))
+                {
+                    process.link.disconnected(&mut self.own.out, connection, replica.is_none());
                 }
             }
             None => {}
@@ -219,6 +226,7 @@ impl Machine {
                     process.link.refused(&mut own.out, connection);
                 }
                 if let [kind, _, message] = reply.members()
+                    && process.standing.is_trusted()
                     && kind.bytes() == Some(b"message")
                     && let Some(message) = message.bytes()
                 {
@@ -240,6 +248,9 @@ impl Machine {
                     let text = String::from_utf8_lossy(text);
                     primary.handle_info(own, replica, &text);
                     act(primary, own);
+                    if replica.is_none() {
+                        primary.publish_if_due(own);
+                    }
                 }
             }
             Some(Request::Publish(_)) => {
@@ -307,6 +318,7 @@ fn act(primary: &mut Primary, own: &mut LocalSentinel) {
     if own.tilt.since_ms.is_some() {
         return;
     }
+    primary.follow_restart(own);
     primary.check_all(own);
     primary.check_agreement(own);
     primary.start_failover_if_due(own);

@@ -7,9 +7,11 @@ use super::address::{Address, NameCache, is_ip};
 use super::election::Vote;
 use super::failover::Failover;
 use super::info::Role;
+use super::lineage::Lineage;
 use super::link::Renames;
 use super::own::{LocalSentinel, Periods};
 use super::process::Process;
+use super::restart::Restart;
 
 /// The settings of one monitored primary, named after their `sentinel …` directives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,11 +63,13 @@ pub(super) struct Replica {
     /// sentinels that confirm the current primary. With a majority, the node is made a replica
     /// without delay.
     pub succeeded: Option<BTreeSet<String>>,
+    /// Whether this node was the primary, and has not been a replica for long since.
+    pub was_primary: bool,
 }
 
 impl Replica {
     pub fn new(process: Process) -> Replica {
-        Replica { process, progress: ReconfProgress::None, succeeded: None }
+        Replica { process, progress: ReconfProgress::None, succeeded: None, was_primary: false }
     }
 
     pub fn is_announced(&self) -> bool {
@@ -110,6 +114,8 @@ pub(super) struct Primary {
     /// Since when another sentinel has announced a different primary for the same config epoch.
     pub disputed_ms: Option<u64>,
     pub failover: Failover,
+    pub lineage: Lineage,
+    pub restart: Option<Restart>,
 }
 
 impl Primary {
@@ -128,6 +134,8 @@ impl Primary {
             rebooted_ms: None,
             disputed_ms: None,
             failover: Failover::default(),
+            lineage: Lineage::default(),
+            restart: None,
         }
     }
 
@@ -272,6 +280,8 @@ impl Primary {
         self.process.role == Role::Primary
             && self.process.down_ms.is_none()
             && self.agreed_down_ms.is_none()
+            && self.process.standing.is_trusted()
+            && !self.has_successor()
             && self.process.informed_ms.is_some_and(|ms| own.now_ms() < ms + own.periods.info * 2)
     }
 
@@ -301,6 +311,7 @@ impl Primary {
     pub fn switch_to(&mut self, own: &mut LocalSentinel, address: Address) {
         let is_same = own.names.are_same(&self.process.address, &address);
         let old = self.process.address.clone();
+        let member_run_id = self.process.member_run_id.take();
         // This sentinel promoted that replica, but the others have since agreed on a different
         // primary. Writes to it would be lost, so treat it as a replaced primary.
         if let Some(at) = self.promoted_replica() {
@@ -324,6 +335,8 @@ impl Primary {
         if !is_same && self.find_replica(own, old) {
             let old = self.replicas.last_mut().expect("just added");
             old.succeeded = Some(BTreeSet::new());
+            old.was_primary = true;
+            old.process.member_run_id = member_run_id;
         }
         self.drop_duplicate_replicas(own);
         own.out.persist();
@@ -356,6 +369,11 @@ impl Primary {
         self.failover = Failover::default();
         self.agreed_down_ms = None;
         self.rebooted_ms = None;
+        self.restart = None;
+        // A restart before the promotion must not count as one of the primary.
+        if !self.process.link.is_connected() {
+            self.process.run_id = None;
+        }
         self.disputed_ms = None;
         self.voted_for = None;
         self.process.down_ms = None;

@@ -5,6 +5,7 @@ use ringfort_resp::{RemoteError, Value};
 use super::address::{self, Address};
 use super::hello::Hello;
 use super::info::{Info, Role};
+use super::lineage::Standing;
 use super::link::{Link, Renames, Request};
 use super::own::{ConnectionPeer, LocalSentinel, SentinelOutput};
 
@@ -17,6 +18,9 @@ pub(super) struct Process {
     pub address: Address,
     pub link: Link,
     pub run_id: Option<String>,
+    pub standing: Standing,
+    /// The run ID of the process that was last judged, if that was a member of the group.
+    pub member_run_id: Option<String>,
     /// Since when the node has been subjectively down (SDOWN).
     pub down_ms: Option<u64>,
     /// The text of the latest INFO reply. `info` is its parsed form.
@@ -51,6 +55,8 @@ impl Process {
             address,
             link: Link::new(owner, now_ms),
             run_id: None,
+            standing: Standing::Unknown,
+            member_run_id: None,
             down_ms: None,
             info_text: None,
             info: Info::default(),
@@ -117,13 +123,17 @@ impl Process {
     }
 
     /// Makes the node a replica of `primary`, or a primary if that is `None`. Disconnects its
-    /// clients, so that they look up the new primary. Returns `false` if there is no connection.
+    /// clients, so that they look up the new primary. Returns `false` if there is no connection, or
+    /// the node may be a stranger.
     pub fn replicate(
         &mut self,
         out: &mut SentinelOutput,
         renames: &Renames,
         primary: Option<(&str, u16)>,
     ) -> bool {
+        if !self.standing.is_trusted() {
+            return false;
+        }
         let (host, port) =
             primary.map_or(("NO", "ONE".into()), |(host, port)| (host, port.to_string()));
         let mut commands = vec![vec!["SLAVEOF", host, &port]];

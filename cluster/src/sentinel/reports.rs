@@ -1,10 +1,13 @@
 //! Handles a data node's INFO: new replicas, role changes, failover progress, and nodes that follow
 //! the wrong primary.
 
+use std::collections::BTreeSet;
+
 use super::action::Level;
 use super::address::Address;
 use super::failover::FailoverStep;
 use super::info::{Info, Role};
+use super::lineage::Standing;
 use super::link::{Renames, Request};
 use super::own::{LocalSentinel, PeerSentinel};
 use super::primary::{Primary, ReconfProgress};
@@ -39,13 +42,24 @@ impl Primary {
         let reboots =
             info.run_id.is_some() && process.run_id.is_some() && info.run_id != process.run_id;
         process.run_id = info.run_id.clone().or(process.run_id.take());
-        process.info = info;
+        let before = std::mem::replace(&mut process.info, info);
+        let is_newly_outranked = process.info.is_outranked && !before.is_outranked;
         if reboots {
             self.event_of(own, replica, Level::Notice, "+reboot", "");
             if replica.is_none() && self.settings.reboot_down_after_ms > 0 {
                 self.rebooted_ms = Some(now_ms);
             }
         }
+        match replica {
+            None if reboots => self.note_restart(own, before.replid),
+            None if is_newly_outranked && self.restart.is_none() => self.note_restart(own, None),
+            // No sentinel has promoted it: its configuration file still has its former role.
+            Some(at) if reboots && role == Role::Primary => {
+                self.replicas[at].succeeded.get_or_insert_with(BTreeSet::new);
+            }
+            _ => {}
+        }
+        self.judge(own, replica);
         if has_changed {
             let word = if role == Role::Primary { "master" } else { "slave" };
             let is_right = (role == Role::Primary) == replica.is_none();
@@ -55,7 +69,9 @@ impl Primary {
         }
         match replica {
             None => {
-                self.find_replicas(own);
+                if self.process.standing.is_trusted() {
+                    self.find_replicas(own);
+                }
                 self.check_hand_over(own);
             }
             Some(at) if own.tilt.since_ms.is_none() => self.handle_replica(own, at),
@@ -63,7 +79,8 @@ impl Primary {
         }
     }
 
-    fn event_of(
+    /// Emits an event about the replica at index `replica`, or about the primary.
+    pub fn event_of(
         &self,
         own: &mut LocalSentinel,
         replica: Option<usize>,
@@ -94,6 +111,7 @@ impl Primary {
     fn handle_replica(&mut self, own: &mut LocalSentinel, at: usize) {
         let process = &self.replicas[at].process;
         match process.role {
+            _ if !process.standing.is_trusted() => {}
             Role::Primary if self.failover.is_promoted(process.number) => {
                 if self.failover.step == FailoverStep::Promotion {
                     self.promoted(own, at);
@@ -101,6 +119,8 @@ impl Primary {
             }
             Role::Primary => self.handle_unexpected_primary(own, at),
             Role::Replica => {
+                let is_settled = own.now_ms() > process.role_ms + own.periods.info;
+                self.replicas[at].was_primary &= !is_settled;
                 self.replicas[at].succeeded = None;
                 self.follow_progress(own, at);
                 self.fix_replica(own, at);
@@ -123,7 +143,11 @@ impl Primary {
         let has_waited = !was_down && now_ms > replica.process.role_ms + wait_ms;
         let agree = replica.succeeded.as_ref().map(|agree| agree.len() + 1);
         let is_confirmed = agree.is_some_and(|agree| agree >= self.majority());
-        if has_waited || is_confirmed {
+        // A stranger that has just started shows its own replicas only once they have reconnected.
+        let may_be_stranger = replica.process.standing == Standing::Unproven
+            && replica.process.info.keys > 0
+            && now_ms < replica.process.role_ms + own.periods.publish;
+        if has_waited || is_confirmed && !may_be_stranger {
             if self.follow_primary(own, at) {
                 self.event_of_replica(own, Level::Notice, "+convert-to-slave", at);
             }

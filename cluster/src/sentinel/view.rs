@@ -10,6 +10,7 @@ use ringfort_resp::{Deferred, Reply};
 use super::Machine;
 use super::failover::FailoverKind;
 use super::info::{DEFAULT_PRIORITY, Role};
+use super::lineage::Standing;
 use super::link::Link;
 use super::own::{LocalSentinel, PeerSentinel};
 use super::primary::{PeerView, Primary, ReconfProgress, Replica};
@@ -137,6 +138,7 @@ impl Machine {
         let flags = flags(&[
             (process.down_ms.is_some(), "s_down"),
             (true, "slave"),
+            (process.standing == Standing::Stranger, "stranger"),
             (!process.link.is_connected(), "disconnected"),
             (primary.failover.is_promoted(process.number), "promoted"),
             (matches!(replica.progress, ReconfProgress::Told(_)), "reconf_sent"),

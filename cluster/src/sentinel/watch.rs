@@ -5,6 +5,7 @@ use super::address;
 use super::down::ping_period_ms;
 use super::failover::FailoverStep;
 use super::hello::Hello;
+use super::lineage::Standing;
 use super::link::{Renames, Request};
 use super::own::{LocalSentinel, PeerSentinel};
 use super::primary::{Primary, PrimarySettings, ReconfProgress};
@@ -28,17 +29,24 @@ impl Primary {
             process.ask_info_if_due(&mut own.out, renames, info_ms);
             process.link.ping_if_due(&mut own.out, renames, period_ms);
         };
-        // During a handover, poll the primary more often, because its INFO shows the progress.
-        let hands_over = self.failover.holds_writes();
-        watch(own, &mut self.process, if hands_over { INFO_NEEDED_MS } else { info_ms });
-        let is_needed = self.agreed_down_ms.is_some() || self.failover.is_under_way();
+        // After a restart and during a handover, poll the primary more often, because its INFO shows the progress.
+        let primary_info_ms = match self.restart {
+            Some(_) => INFO_AWAITED_MS,
+            None if self.failover.holds_writes() => INFO_NEEDED_MS,
+            None => info_ms,
+        };
+        watch(own, &mut self.process, primary_info_ms);
+        let is_needed =
+            self.agreed_down_ms.is_some() || self.failover.is_under_way() || self.restart.is_some();
         for replica in &mut self.replicas {
             let number = replica.process.number;
             let is_awaited = match self.failover.step {
                 FailoverStep::Promotion => self.failover.is_promoted(number),
                 _ => matches!(replica.progress, ReconfProgress::Told(_) | ReconfProgress::Syncing),
             };
-            let period_ms = if is_awaited || replica.succeeded.is_some() {
+            let period_ms = if replica.process.standing == Standing::Stranger {
+                info_ms
+            } else if is_awaited || replica.succeeded.is_some() {
                 INFO_AWAITED_MS
             } else if is_needed || !replica.process.info.is_linked {
                 INFO_NEEDED_MS
@@ -101,6 +109,7 @@ impl Primary {
         }
         due.extend(self.replicas.iter_mut().map(|replica| &mut replica.process));
         due.retain(|process| is_due(process.published_ms) && process.info.fails_over != Some(true));
+        due.retain(|process| process.standing.is_trusted());
         let due_views = self.peer_views.iter_mut();
         let due_views: Vec<_> = due_views.filter(|(_, view)| is_due(view.published_ms)).collect();
         for process in due {

@@ -3,6 +3,7 @@
 use ringfort_commands::table::Spec;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_links::commands::INCONSISTENT;
+use ringfort_links::restart::OUTRANKED;
 use ringfort_links::synchronous::service::refusal;
 use ringfort_resp::error::Error;
 use ringfort_script::FunctionFlags;
@@ -89,6 +90,7 @@ fn check(worker: &Worker, causes: Causes, actions: Actions) -> Result<(), Error>
         Cause::NoQuorum | Cause::Unelected => refusal(worker),
         Cause::ReadOnly => Error::READ_ONLY,
         Cause::Inconsistent => INCONSISTENT,
+        Cause::Outranked => OUTRANKED,
         Cause::Stale => Error::PRIMARY_DOWN,
         Cause::Loading | Cause::AsyncLoading => Error::LOADING,
         _ => unreachable!("{cause:?} refuses no command"),

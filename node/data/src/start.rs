@@ -9,6 +9,7 @@ use std::sync::{Arc, mpsc};
 
 use ringfort_config::{Config, LoadedConfig};
 use ringfort_control::SlotMap;
+use ringfort_links::restart;
 use ringfort_links::role::{begin_as_replica, follow_configured_primary, update_restrictions};
 use ringfort_links::synchronous::driver;
 use ringfort_links::synchronous::service::restrict_at_start;
@@ -231,7 +232,8 @@ pub fn create_control(
 /// Worker 0's startup task: loads the saved data, then connects to the configured primary, if any.
 async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), PersistenceError>>) {
     update_restrictions(&*worker.borrow());
-    let result = stored::load_at_start(&worker).await;
+    let result =
+        stored::load_at_start(&worker, async |data| restart::begin(&worker, data).await).await;
     if result.is_err() {
         worker.borrow().shared().server.shutting_down.store(true, Relaxed);
         worker.borrow_mut().post_all(|worker| worker.server_mut().stop());

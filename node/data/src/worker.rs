@@ -102,7 +102,7 @@ impl ringfort_engine::Node for DataNode {
             // The cluster bus also delivers the message to replicas.
             Some(_) => publish_on_bus(worker, kind, &args[1], &args[2]),
             None => {
-                ringfort_links::synchronous::service::note_published(worker, &args[1], &args[2]);
+                ringfort_links::monitoring::note_published(worker, &args[1], &args[2]);
                 publish::replicate_keyless(worker, args);
             }
         }

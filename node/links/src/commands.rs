@@ -14,7 +14,7 @@ use ringfort_server::{Client, Connection, Unblock, lock};
 use crate::ack::{replicas_at, replicas_synced_at, request_acks};
 use crate::failover::is_failing_over;
 use crate::role::{Follow, follow_locked, retry_if_stuck};
-use crate::{Context, NextAck, next_ack};
+use crate::{Context, NextAck, next_ack, restart};
 
 /// Runs REPLICAOF, FAILOVER, WAIT, WAITAOF or ROLE, and returns the encoded reply. Panics if
 /// `which` is another command.
@@ -44,6 +44,7 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     let describe = |cx: &mut C, connection: &mut Connection<C>| connection.describe(cx.now());
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
+        restart::end(&mut *client.worker.borrow_mut());
         let was_replica = shared.history.restrictions.shows_replica();
         if !crate::become_primary_if_consistent(&client.worker).await {
             return Err(INCONSISTENT);

@@ -7,7 +7,7 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::synchronous::{MemberReport, Membership, Status};
 use ringfort_server::{fields, lock};
 
-use crate::{Context, ReplicaStage, progress};
+use crate::{Context, ReplicaStage, progress, restart};
 
 /// Appends the fields of the replication section to `text`. With `is_for_sentinel`, the priority
 /// and the link's downtime are adjusted to guide the choice of a replica to promote.
@@ -110,6 +110,9 @@ pub fn write_section(cx: &impl Context, is_for_sentinel: bool, text: &mut String
         "repl_backlog_first_byte_offset": if active { log.first() + 1 } else { 0 },
         "repl_backlog_histlen": if active { log.backlog_bytes() } else { 0 },
     );
+    if !follows {
+        restart::write_info(shared, now_ms, text);
+    }
     write_quorum(cx, text);
 }
 

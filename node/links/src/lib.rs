@@ -14,6 +14,7 @@
 //! | `progress` | INFO fields about full syncs |
 //! | `link` | this node as a replica |
 //! | `role` | REPLICAOF, promotion, and the resulting restrictions |
+//! | `monitoring`, `restart` | a primary under Sentinel that restarts with less data than a replica |
 //! | `failover`, `successor` | FAILOVER, SHUTDOWN FAILOVER |
 //! | `shutdown` | ending the link before the data is stored |
 //! | `synchronous` | `min-sync-replicas`: elections, and replies that wait for a commit |
@@ -36,6 +37,7 @@ mod join;
 pub mod link;
 pub mod maintenance;
 mod missed_ttls;
+pub mod monitoring;
 mod older_replicas;
 mod payload;
 mod peers;
@@ -44,6 +46,7 @@ mod progress;
 mod psync;
 pub mod publish;
 pub mod requests;
+pub mod restart;
 pub mod role;
 pub mod serve;
 mod session;
@@ -58,6 +61,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 pub use ack::{NextAck, next_ack};
 pub use link::PrimaryLink;
+use monitoring::Monitoring;
 pub use peers::Peers;
 pub use progress::is_sync_advancing;
 use ringfort_apply::history::History;
@@ -71,6 +75,7 @@ use ringfort_replication::failover::Failover;
 use ringfort_replication::handshake::PrimaryFacts;
 use ringfort_replication::identity::Replid;
 pub use ringfort_replication::primary::ReplicaStage;
+use ringfort_replication::primary::Restart;
 use ringfort_replication::replica::Follower;
 use ringfort_replication::synchronous::{Record, Slots, Ticket};
 use ringfort_replication::throttle::Throttle;
@@ -213,6 +218,9 @@ pub struct LinksShared {
     /// When replicas were last sent a PING, in monotonic milliseconds.
     pinged_ms: AtomicU64,
     failover: Mutex<Failover>,
+    monitoring: Arc<Monitoring>,
+    /// Set from the load of a standalone primary until it is told a role.
+    restart: Mutex<Option<Restart>>,
     /// Limits the warnings that a full sync would repeat at every attempt.
     sync_warnings: Mutex<WarningLimiter>,
 }
@@ -408,12 +416,16 @@ impl LinksShared {
         let synchronous = Arc::new(Synchronous::open(&config.current(), workers, seed)?);
         let member = Arc::clone(&synchronous);
         let own_history = Arc::clone(&history);
+        let monitoring = Arc::new(Monitoring::open(&config.current()));
+        let own_monitoring = Arc::clone(&monitoring);
         persistence.aof().set_checkpoint_source(Arc::new(move || {
-            if !member.is_member() {
-                return None;
+            if member.is_member() {
+                let (offset, summary) = member.log_end(&own_history);
+                return Some(Checkpoint { offset, summary: Some(summary?) });
             }
-            let (offset, summary) = member.log_end(&own_history);
-            Some(Checkpoint { offset, summary: summary? })
+            // After a crash, the offset shows whether a replica has more than the AOF.
+            let needs_offset = own_monitoring.is_monitored() && !own_history.is_replica();
+            needs_offset.then(|| Checkpoint { offset: own_history.log.end(), summary: None })
         }));
         Ok(LinksShared {
             synchronous,
@@ -449,6 +461,8 @@ impl LinksShared {
             // the offset it requests.
             pinged_ms: AtomicU64::new(ringfort_net::clock::monotonic_us() / 1000),
             failover: Mutex::default(),
+            monitoring,
+            restart: Mutex::default(),
             sync_warnings: Mutex::default(),
         })
     }

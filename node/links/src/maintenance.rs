@@ -15,7 +15,7 @@ use crate::publish::{append_keyless, trim_backlog};
 use crate::role::update_restrictions;
 use crate::serve::{close_replicas, watch_replicas};
 use crate::synchronous::{driver, gate};
-use crate::{Context, channels, transfers};
+use crate::{Context, channels, monitoring, restart, transfers};
 
 /// Sends replicas a PING every `repl-ping-replica-period`, so that they do not time out on an
 /// idle primary.
@@ -92,6 +92,8 @@ pub fn run_periodic_work(cx: &mut impl Context, is_exporting: bool) {
         measure_rate(cx);
         start_sync_if_due(cx);
         update_restrictions(cx);
+        restart::tick(cx);
+        monitoring::update_file(cx);
         ping_replicas(cx);
         trim_log(cx, is_exporting);
     }

@@ -31,7 +31,7 @@ use crate::serve::{add_reader, address_of};
 use crate::session::ReplicaSession;
 use crate::synchronous::gate;
 use crate::transfers::{self, Transfer};
-use crate::{Context, Replica, ReplicaStage, missed_ttls, older_replicas};
+use crate::{Context, Replica, ReplicaStage, missed_ttls, older_replicas, restart};
 
 /// Replicas that announce at least this version accept CLUSTER SETSLOT in the stream.
 const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
@@ -94,6 +94,9 @@ pub fn psync<C: Context>(
     }
     cx.publish_propagated();
     let asked = if args.len() == 3 { Some(PsyncRequest::parse(args)?) } else { None };
+    if let Some(asked) = &asked {
+        restart::admit_psync(cx, asked)?;
+    }
     let Some(session) = connection.kind_mut().announced() else { return Ok(Flow::Next) };
     // A snapshot that is followed by a stream (`redis-cli --replica`) must contain all keys, so
     // the filter applies only with `rdb-only`.

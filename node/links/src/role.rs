@@ -26,7 +26,7 @@ use crate::link::{self, update_follower};
 use crate::publish::replicate_keyless;
 use crate::serve::close_replicas;
 use crate::synchronous::driver::step_locked;
-use crate::{Context, LinksShared};
+use crate::{Context, LinksShared, restart};
 
 /// Makes the node a replica before the workers start, so that it neither accepts writes nor
 /// expires keys while it loads.
@@ -211,6 +211,7 @@ pub async fn follow_configured_primary(cx: &Handle<impl Context>) {
     let primary = shared.config.current().replication.replicaof.0.clone();
     if let Some((host, port)) = primary {
         follow_locked(cx, host.to_string(), port, Follow::Plain).await;
+        shared.follower().protect_loaded_data();
     }
 }
 
@@ -280,6 +281,7 @@ async fn begin_demotion<C: Context>(cx: &Handle<C>) {
     let has_keys = cx.borrow().counters().iter().any(|worker| worker.keys.load(Relaxed) > 0);
     shared.history.update(|history| history.demote(has_keys));
     update_restrictions(&*cx.borrow());
+    restart::end(&mut *cx.borrow_mut());
     // Otherwise clients in WAIT would block forever.
     wake_ack_waiters(&mut *cx.borrow_mut());
     on_all_workers(cx, C::note_deposed).await;

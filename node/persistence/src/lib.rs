@@ -194,10 +194,11 @@ pub fn configure_appender(cx: &impl Context) {
     // Two workers may get here at once, and the one with stale settings could finish last. So the
     // settings are read and applied under one lock.
     let snapshot = lock(&shared.snapshot);
-    let persistence = &shared.config.current().persistence;
+    let config = shared.config.current();
+    let persistence = &config.persistence;
     let is_busy = snapshot.schedule.is_busy();
     let policy = match persistence.appendfsync {
-        _ if is_busy && persistence.no_appendfsync_on_rewrite => SyncPolicy::Never,
+        _ if is_busy && config.suspends_fsync_for_snapshots() => SyncPolicy::Never,
         AppendFsync::Always => SyncPolicy::Always,
         AppendFsync::EverySecond => SyncPolicy::EverySecond,
         AppendFsync::No => SyncPolicy::Never,

@@ -18,6 +18,7 @@ pub struct Loading {
     /// The number of dataset loads, from a file or a primary, begun so far. It is also the ID of
     /// the latest one.
     pub(super) loads: AtomicU64,
+    pub(super) has_started: AtomicBool,
     pub(super) started_s: AtomicI64,
     pub(super) total_bytes: AtomicU64,
     pub(super) loaded_bytes: AtomicU64,
@@ -33,6 +34,11 @@ pub struct Loading {
 }
 
 impl PersistenceShared {
+    /// Returns whether the load at startup has ended.
+    pub fn has_started(&self) -> bool {
+        self.loading.has_started.load(Relaxed)
+    }
+
     /// Resets the progress for a new load, and enters `mode`.
     pub fn begin_loading(&self, mode: Option<Cause>, total_bytes: u64, now_s: i64) {
         let loading = &self.loading;

@@ -86,20 +86,37 @@ async fn reload_frozen<C: Context>(
     })
 }
 
-/// Loads the AOF or the RDB file at startup. After an error the node must not start.
-pub async fn load_at_start(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
+/// The files that a node has loaded at startup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartupData {
+    Nothing,
+    Snapshot,
+    /// `offset` is the last replication offset that the AOF records for a primary under Sentinel.
+    Aof {
+        offset: Option<u64>,
+    },
+}
+
+/// Loads the AOF or the RDB file at startup, and awaits `before_serving` while clients still get
+/// LOADING errors. After an error the node must not start.
+pub async fn load_at_start(
+    cx: &Handle<impl Context>,
+    before_serving: impl AsyncFnOnce(StartupData),
+) -> Result<(), PersistenceError> {
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     // The cluster may make this node a replica meanwhile; its full sync has to wait for this load.
     let load_guard = try_begin_load(&*cx.borrow()).ok_or(PersistenceError::OtherLoad)?;
-    load_files(cx, &load_guard).await?;
+    let data = load_files(cx, &load_guard).await?;
+    before_serving(data).await;
     shared.set_loading_mode(None);
+    shared.loading.has_started.store(true, Relaxed);
     Ok(())
 }
 
 async fn load_files(
     cx: &Handle<impl Context>,
     load_guard: &LoadGuard,
-) -> Result<(), PersistenceError> {
+) -> Result<StartupData, PersistenceError> {
     temporary_files::warn_of_leftovers();
     if cx.borrow().config().persistence.appendonly {
         return append_only::begin(cx, load_guard).await;
@@ -120,12 +137,14 @@ async fn load_files(
 pub async fn load_snapshot(
     cx: &Handle<impl Context>,
     load_guard: &LoadGuard,
-) -> Result<(), PersistenceError> {
+) -> Result<StartupData, PersistenceError> {
     let path = PathBuf::from(cx.borrow().config().persistence.dbfilename.to_string());
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     let is_replica = shared.history.is_replica();
     let metadata = match std::fs::metadata(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            return Ok(StartupData::Nothing);
+        }
         // After any other error the file may exist, and the next save would replace it.
         metadata => metadata.map_err(|error| PersistenceError::in_file(&path, error))?,
     };
@@ -177,5 +196,5 @@ pub async fn load_snapshot(
         "Loaded the RDB file in {:.3} seconds",
         started.elapsed().as_secs_f64()
     );
-    Ok(())
+    Ok(StartupData::Snapshot)
 }

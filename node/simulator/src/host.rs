@@ -15,7 +15,7 @@ use ringfort_persistence::append_only::Appender;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::Random;
-use crate::node::Node;
+use crate::node::{CONFIGURATION_FILE, Node};
 
 /// The port of host 0. The others follow.
 pub const FIRST_PORT: u16 = 7000;
@@ -255,6 +255,31 @@ impl Host {
         // A killed process runs no destructors.
         std::mem::forget((node, self.devices.jobs.take(), std::mem::take(&mut self.appenders)));
         self.settle_increments(loses_power);
+    }
+
+    /// Returns the paths and contents of all files, like a snapshot of the volume.
+    pub fn read_files(&self) -> Vec<(PathBuf, Vec<u8>)> {
+        let directories = [self.directory.clone(), self.directory.join("appendonlydir")];
+        let entries = directories.into_iter().flat_map(std::fs::read_dir).flatten();
+        let paths = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+        paths.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+    }
+
+    /// Replaces all files of a stopped node. Its configuration file is on another volume.
+    pub fn replace_files(&mut self, files: Vec<(PathBuf, Vec<u8>)>) {
+        std::fs::remove_dir_all(&self.directory).unwrap();
+        std::fs::create_dir(&self.directory).unwrap();
+        std::fs::write(self.directory.join(CONFIGURATION_FILE), "").unwrap();
+        for (path, content) in files {
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
+        }
+    }
+
+    /// Makes the next node an empty primary without an AOF.
+    pub fn become_new(&mut self) {
+        self.replace_files(Vec::new());
+        self.rewritten = rewritten_lines(false, None);
     }
 
     /// Makes the incremental AOF files durable. A power loss first drops a random suffix of the

@@ -73,10 +73,11 @@ enum Kind {
     TieredReplicaSet,
     TieredCluster,
     Busy,
+    LostData,
 }
 
 /// Each kind in the order of declaration, with its make target and its usual number of seeds.
-const KINDS: [(Kind, &str, u64); 13] = [
+const KINDS: [(Kind, &str, u64); 14] = [
     (Kind::Node, "sim-node", 320),
     (Kind::ReplicaSet, "sim-replication", 240),
     (Kind::Synchronous, "sim-replication", 40),
@@ -90,6 +91,7 @@ const KINDS: [(Kind, &str, u64); 13] = [
     (Kind::TieredReplicaSet, "sim-tier", 40),
     (Kind::TieredCluster, "sim-tier", 16),
     (Kind::Busy, "sim-busy", 4 * deployment::busy::CASES),
+    (Kind::LostData, "sim-sentinel-nodes", 60),
 ];
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
@@ -149,6 +151,7 @@ fn child_process() {
         Kind::Races => deployment::races::run(seed, random),
         Kind::Overload => overload::run(seed, random),
         Kind::Busy => deployment::busy::run(seed, random),
+        Kind::LostData => deployment::lost_data::run(seed, random),
     }
     eprintln!("{PASSED}");
 }
@@ -186,6 +189,7 @@ test_in_parts!(every_cluster_passes, Cluster);
 test_in_parts!(every_handover_passes, Handover);
 test_in_parts!(every_busy_fleet_passes, Busy);
 test_in_parts!(every_watched_shard_passes, Sentinel);
+test_in_parts!(every_watched_shard_passes_with_lost_data, LostData);
 test_in_parts!(every_replica_set_passes, ReplicaSet);
 test_in_parts!(every_replica_set_passes_synchronously, Synchronous);
 test_in_parts!(with_a_tier_nodes_pass, TieredNode);

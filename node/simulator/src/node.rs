@@ -435,6 +435,9 @@ thread_local! {
     pub static HAS_TIER: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
+/// A node starts with this configuration file if its directory has one.
+pub const CONFIGURATION_FILE: &str = "node.conf";
+
 /// A tier that takes each value at once.
 const EAGER_TIER: &str = "
     tier-dir .
@@ -451,6 +454,10 @@ pub fn create_shared(
     random: &mut Random,
 ) -> (Arc<DataShared>, Option<Member>, impl Future<Output = ()> + use<>) {
     let mut loader = Loader::new();
+    let file = std::path::Path::new(CONFIGURATION_FILE);
+    if file.exists() {
+        loader.read_main_file(file).unwrap();
+    }
     loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
     if HAS_TIER.get() {
         loader.read_source(EAGER_TIER.as_bytes(), ConfigSource::StandardInput, 1).unwrap();

@@ -156,3 +156,20 @@ fn the_leftovers_of_a_first_rewrite_that_crashed_do_not_stop_startup() {
     assert_eq!(node.connect().run("KEYS *").texts(), ["saved"]);
     assert_eq!(contents(&aof_directory(&node)).len(), 3);
 }
+
+/// Regression: an operator who adds a backup's RDB file must learn that the AOF is loaded instead.
+#[test]
+fn an_rdb_file_that_is_newer_than_the_aof_causes_a_warning() {
+    const WARNING: &str = "dump.rdb is newer than the AOF, but is not loaded";
+    let mut node = appending("always").option("--save", "3600 1").node();
+    run_all(&mut node.connect(), &["SET key value"]);
+    node.signal(libc::SIGTERM);
+    node.wait();
+    node.start_again();
+    assert!(!node.log().contains(WARNING), "{}", node.log());
+    kill(&mut node);
+    let path = node.directory().join("dump.rdb");
+    fs::write(&path, fs::read(&path).unwrap()).unwrap();
+    node.start_again();
+    assert!(node.log().contains(WARNING), "{}", node.log());
+}

@@ -1,10 +1,14 @@
 //! A new replica has none of its primary's data, and must not be promoted before its first sync.
 
+use crate::common::append_only::{kill, run_all};
+use crate::common::client::words;
 use crate::common::cluster::{
     OURS, address, cluster, cluster_field, follows, id, is_primary, join, member,
     redis_cli_cluster, slots, wait_until_primary, wait_until_replica_of,
 };
-use crate::common::replication::{Server, assert_same_data, wait_until_caught_up};
+use crate::common::replication::{
+    Server, assert_same_data, syncs, wait_for_link, wait_until_caught_up,
+};
 use crate::common::{Node, Reply, eventually, field_in};
 
 /// Returns a primary with all slots and 1,000 keys, and a replica just added by
@@ -127,4 +131,20 @@ fn wait_until_caught_up_either_way(one: &Node, other: &Node) {
 fn cluster_field_if_any(node: &Node, field: &str) -> Option<String> {
     let info = node.connect().run("CLUSTER INFO").text();
     field_in(&info, field).map(str::to_owned)
+}
+
+/// Regression: a replica that still loads its own files must not make its primary take snapshots.
+#[test]
+fn a_restarting_replica_asks_for_no_sync_while_it_loads() {
+    let mut nodes = [member(OURS).node(), member(OURS).option("--key-load-delay", "2000").node()];
+    join(&nodes, &[0]);
+    let writes: Vec<_> = (0..1500).map(|number| words(&format!("SET {number} value"))).collect();
+    assert!(nodes[0].connect().pipeline(&writes).iter().all(|reply| !reply.is_error()));
+    wait_until_caught_up(&nodes[0], &nodes[1]);
+    run_all(&mut nodes[1].connect(), &["SAVE"]);
+    let before = syncs(&nodes[0]).full;
+    kill(&mut nodes[1]);
+    nodes[1].start_again();
+    wait_for_link(&nodes[1]);
+    assert_eq!(syncs(&nodes[0]).full, before);
 }

@@ -16,6 +16,7 @@ mod newer_data;
 mod parallel_apply;
 mod partial_resync;
 mod promotion;
+mod protected_data;
 mod redis_stack;
 mod relative_ttls;
 mod role_changes;

@@ -3,5 +3,6 @@
 mod bytes;
 mod failover;
 mod foreign_servers;
+mod lost_data;
 mod mixed;
 mod state;

@@ -51,6 +51,16 @@ fn a_shard_recovers_by_itself_each_time_all_members_crash() {
     assert_same_data(&nodes.each_ref());
 }
 
+/// Regression: `no-appendfsync-on-rewrite` must not weaken the guarantee.
+#[test]
+fn members_stay_durable_with_no_appendfsync_on_rewrite() {
+    let mut nodes = with_aof("always", |start| start.option("--no-appendfsync-on-rewrite", "yes"));
+    wait_until_durable(&nodes);
+    write_keys(&nodes[0], "kept");
+    crash_and_restart(&mut nodes);
+    assert_keys(&nodes[0], "kept");
+}
+
 #[test]
 fn a_primary_that_crashes_while_a_replica_is_down_recovers() {
     let [mut primary, _replica, mut stopped] = durable_trio();

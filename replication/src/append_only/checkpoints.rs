@@ -7,6 +7,9 @@
 //! offsets. It has not acknowledged them, so the checkpoint is a lower bound of its data that
 //! covers every acknowledgement. That is false once a tool has truncated the file, so the tool
 //! appends [`TRUNCATED`].
+//!
+//! An asynchronous primary under Sentinel records only its offset, as `#REPLOFFSET:n`. After a crash,
+//! that shows whether a replica has more data.
 
 use std::fmt::Write;
 
@@ -23,19 +26,23 @@ pub fn is_part_of_checkpoint(line: &[u8]) -> bool {
     line.starts_with(b"#OFFSET:") || line.starts_with(b"#QUORUM:")
 }
 
-/// A member's position in the replication log, and the summary of the records up to there.
+/// A node's position in the replication log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub offset: u64,
-    pub summary: LogSummary,
+    /// For a member, the summary of the records up to there.
+    pub summary: Option<LogSummary>,
 }
 
 impl Checkpoint {
     /// Returns the lines that record this checkpoint in a file whose last one is `previous`.
     pub fn lines(&self, previous: Option<&Checkpoint>) -> String {
+        let Some(summary) = &self.summary else {
+            return format!("#REPLOFFSET:{}\r\n", self.offset);
+        };
         let mut lines = String::new();
         if previous.is_none_or(|previous| previous.summary != self.summary) {
-            let text = self.summary.encode();
+            let text = summary.encode();
             let characters: Vec<char> = text.chars().collect();
             for (index, part) in characters.chunks(CHARACTERS_MAX).enumerate() {
                 let _ = write!(lines, "#QUORUM:{index}:{}\r\n", String::from_iter(part));
@@ -51,7 +58,10 @@ impl Checkpoint {
 pub struct CheckpointReader {
     /// The summary that the next offset will take effect with, if it is a new one.
     text: Option<String>,
+    /// The last checkpoint of a member.
     pub last: Option<Checkpoint>,
+    /// The last offset of an asynchronous primary.
+    pub last_offset: Option<u64>,
     /// Whether [`TRUNCATED`] follows the last checkpoint.
     pub is_truncated: bool,
 }
@@ -68,15 +78,19 @@ impl CheckpointReader {
                 self.text = None;
             }
             self.text.get_or_insert_default().push_str(part);
+        } else if let Some(offset) = line.strip_prefix("#REPLOFFSET:") {
+            self.last_offset = offset.parse().ok();
         } else if let Some(offset) = line.strip_prefix("#OFFSET:") {
             // Only a complete member writes checkpoints, so it has regained what was removed.
             self.is_truncated = false;
             let summary = match self.text.take() {
                 Some(text) => LogSummary::decode(text.as_bytes()),
-                None => self.last.take().map(|last| last.summary),
+                None => self.last.take().and_then(|last| last.summary),
             };
             let offset = offset.parse::<i64>().ok().and_then(|offset| offset.try_into().ok());
-            self.last = offset.zip(summary).map(|(offset, summary)| Checkpoint { offset, summary });
+            self.last = offset
+                .zip(summary)
+                .map(|(offset, summary)| Checkpoint { offset, summary: Some(summary) });
         }
     }
 }
@@ -87,13 +101,23 @@ mod tests {
 
     fn checkpoint(offset: u64, term: u64, slots: &str) -> Checkpoint {
         let text = format!("5 {term}-0 1 2 1 host:1 2 host:2 none slots{slots}");
-        Checkpoint { offset, summary: LogSummary::decode(text.as_bytes()).unwrap() }
+        Checkpoint { offset, summary: Some(LogSummary::decode(text.as_bytes()).unwrap()) }
     }
 
     fn last_in(text: &str) -> Option<Checkpoint> {
         let mut reader = CheckpointReader::default();
         text.split_inclusive('\n').for_each(|line| reader.handle_annotation(line.as_bytes()));
         reader.last
+    }
+
+    #[test]
+    fn the_offset_of_an_asynchronous_primary_is_no_checkpoint_of_a_member() {
+        let line = Checkpoint { offset: 7, summary: None }.lines(None);
+        assert_eq!(line, "#REPLOFFSET:7\r\n");
+        assert!(!is_part_of_checkpoint(line.as_bytes()));
+        let mut reader = CheckpointReader::default();
+        reader.handle_annotation(line.as_bytes());
+        assert_eq!((reader.last, reader.last_offset), (None, Some(7)));
     }
 
     #[test]

@@ -37,6 +37,7 @@ use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 use super::{PrimaryFacts, ReplicaCapabilities, release};
 use crate::identity::Replid;
 use crate::interleaved::{ResumePoint, Token};
+use crate::replica::SyncOffer;
 use crate::synchronous::{Ticket, Words};
 
 /// The maximum length in bytes of a primary's reply line in the replication handshake.
@@ -114,6 +115,20 @@ pub enum HandshakeOutcome {
     /// Valkey's RDB follows on this connection. The caller must pass the details to
     /// [`Handshake::join`] of the main connection.
     DualChannelSnapshot { replid: Replid, offset: u64, client_id: u64 },
+}
+
+impl HandshakeOutcome {
+    /// Returns the full sync that follows, if the primary has named its history.
+    pub fn offer(&self) -> Option<SyncOffer> {
+        match *self {
+            HandshakeOutcome::FullResync { replid, offset }
+            | HandshakeOutcome::Interleaved { replid, offset, .. }
+            | HandshakeOutcome::DualChannelSnapshot { replid, offset, .. } => {
+                Some(SyncOffer { replid, offset })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The reason why a replica's handshake with its primary failed. The link is unusable afterwards.

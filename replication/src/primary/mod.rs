@@ -13,12 +13,14 @@
 
 mod admission;
 mod feed;
+mod restart;
 mod transfer;
 
 pub use admission::{Admission, PsyncFacts, Requester, readable_versions};
 pub use feed::{
     Activity, Feed, FeedAction, PAYLOAD_BYTES_MAX, ReplicaStage, SEND_BYTES_MAX, TimerAction,
 };
+pub use restart::{Expectation, Restart, RestartStatus};
 pub use transfer::{CancelReason, OutputLimit, Transfer};
 
 use crate::handshake::ReplicaCapabilities;

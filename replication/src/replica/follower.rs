@@ -12,11 +12,13 @@
 //! the replica *refuses* that primary, and only polls its replication ID. A new ID means that it
 //! was restarted, perhaps as another version, or replaced. REPLICAOF forces a retry.
 //!
-//! A command that keeps failing is bypassed with a full sync, as [`ForcedResync`] decides.
+//! A command that keeps failing is bypassed with a full sync, as [`ForcedResync`] decides. A
+//! primary that has lost data is refused too, as [`SyncGuard`] decides.
 
 use std::collections::VecDeque;
 
 use super::forced_resync::ForcedResync;
+use super::sync_guard::{Protection, SyncGuard, SyncOffer};
 use crate::identity::Replid;
 
 const PAUSE_MS_MIN: u64 = 1000;
@@ -59,7 +61,7 @@ pub struct LinkReport {
     pub down_since_ms: u64,
     /// The last error that the primary caused, or an empty string.
     pub last_fault: String,
-    /// The replication ID of a primary whose data this node cannot load.
+    /// The replication ID of a primary whose data this node cannot load, or does not accept.
     pub refused: Option<Replid>,
 }
 
@@ -155,6 +157,7 @@ pub struct Follower {
     /// The connection has ended, but its remaining commands cannot be applied yet.
     is_stranded: bool,
     forced_resync: ForcedResync,
+    guard: SyncGuard,
     /// When the last write was applied only in part, and the pause that followed.
     partial_write: Option<PartialWrite>,
     actions: VecDeque<FollowerAction>,
@@ -176,7 +179,13 @@ impl Follower {
         self.accepts_omissions = true;
         self.forced_resync = ForcedResync::default();
         self.partial_write = None;
+        self.guard = SyncGuard::Open;
         self.begin_attempt();
+    }
+
+    /// Records that the data has come from the current primary, before this node's own restart.
+    pub fn protect_loaded_data(&mut self) {
+        self.guard = SyncGuard::Armed;
     }
 
     /// Stops following. The caller closes the link. A sync that is being installed continues.
@@ -235,6 +244,7 @@ impl Follower {
 
     pub fn handle_streaming(&mut self) {
         self.set_link_state(LinkState::Connected);
+        self.guard = SyncGuard::Armed;
         self.reconnect_at_once();
     }
 
@@ -322,7 +332,7 @@ impl Follower {
         if !self.is_at(Stage::Polling, attempt) {
             return;
         }
-        if replid.is_some() && replid != self.report.refused {
+        if self.report.refused.is_none() || replid.is_some() && replid != self.report.refused {
             self.report.refused = None;
             self.begin_attempt();
         } else {
@@ -386,6 +396,34 @@ impl Follower {
 
 /// The inputs about a full sync.
 impl Follower {
+    /// Returns whether to accept a full sync of another history. If not, the caller closes the link.
+    pub fn handle_offer(&mut self, offer: SyncOffer, protection: Protection, now_ms: u64) -> bool {
+        let accepts = self.guard.handle_offer(offer, protection, now_ms);
+        if !accepts {
+            self.report.refused = Some(offer.replid);
+            self.reconnect_at_once();
+        }
+        accepts
+    }
+
+    /// Handles a comparison with the primary whose offer was declined, before
+    /// [`Follower::handle_replid`]. `loss` describes what the sync would discard, if anything.
+    /// Returns whether the offer is accepted now.
+    pub fn handle_comparison(
+        &mut self,
+        loss: Option<&str>,
+        protection: Protection,
+        now_ms: u64,
+    ) -> bool {
+        let is_accepted = self.guard.handle_comparison(loss.is_some(), protection, now_ms);
+        if is_accepted {
+            self.report.refused = None;
+        } else if let Some(loss) = loss {
+            loss.clone_into(&mut self.report.last_fault);
+        }
+        is_accepted
+    }
+
     pub fn handle_sync_began(&mut self, is_resumable: bool, is_parsed: bool) {
         let is_resumable = is_resumable && self.is_following;
         self.sync =
@@ -479,6 +517,12 @@ impl Follower {
         &self.report
     }
 
+    /// Returns the full sync that this replica refuses in order to keep its data.
+    pub fn declined_offer(&self) -> Option<SyncOffer> {
+        let SyncGuard::Declined { offer, .. } = self.guard else { return None };
+        Some(offer)
+    }
+
     pub fn state(&self) -> LinkState {
         match self.stage {
             Stage::Linked(state) => state,
@@ -504,6 +548,11 @@ impl Follower {
     /// Returns whether `attempt` is still wanted, and has no connection yet.
     pub fn is_connecting(&self, attempt: u64) -> bool {
         self.is_at(Stage::Connecting, attempt)
+    }
+
+    /// Returns whether `attempt` is still wanted, and asks for the primary's replication ID.
+    pub fn is_polling(&self, attempt: u64) -> bool {
+        self.is_at(Stage::Polling, attempt)
     }
 
     pub fn asks_takeover(&self) -> bool {

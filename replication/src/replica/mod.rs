@@ -6,7 +6,9 @@ mod cursor;
 mod follower;
 mod forced_resync;
 mod link;
+mod sync_guard;
 
 pub use cursor::StreamCursor;
 pub use follower::{Follower, FollowerAction, LinkReport, LinkRequest, LinkState};
 pub use link::{Keepalive, LinkFacts, LinkPhase, LinkTimer};
+pub use sync_guard::{Protection, SyncOffer};

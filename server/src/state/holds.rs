@@ -115,6 +115,8 @@ causes! {
     ReadOnly => [WRITE];
     /// A replica's data is not a state that its primary has had.
     Inconsistent => [FRESH_DATA];
+    /// A primary has restarted with less data than a replica, which the sentinels are to promote.
+    Outranked => [FRESH_DATA, PING];
     /// A replica has lost its link, and `replica-serve-stale-data` is off.
     Stale => [FRESH_DATA];
     Loading => [LOADED_DATA];
@@ -148,6 +150,8 @@ causes! {
     Shutdown => [ALL_WRITES, APPEND, SLOT_CLEANUP, IMPORT] as "shutdown_in_progress";
     /// The node was frozen, and its cluster may have replaced it meanwhile.
     Doubt => [ALL_WRITES] as "role_unconfirmed";
+    /// A primary has restarted, and a replica with more data may yet reconnect. Hellos must pass.
+    Restart => [WRITES] as "role_unconfirmed";
     /// The node has yet to run the input that arrived while it was frozen.
     Freeze => [ALL_WRITES] as "role_unconfirmed";
     /// Slots are being handed over. Transfers continue, or two nodes that migrate slots to each

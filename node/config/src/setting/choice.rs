@@ -104,6 +104,13 @@ choices! {
         No = "no",
     }
 
+    /// The values of `repl-protect-data`. `auto` protects the data only under Sentinel.
+    pub enum ProtectData {
+        Auto = "auto",
+        Yes = "yes",
+        No = "no",
+    }
+
     /// The service manager to notify when the node is ready.
     pub enum Supervised {
         Upstart = "upstart",

@@ -1,7 +1,7 @@
 //! Replication directives.
 
 use crate::directive::*;
-use crate::setting::{DisklessLoad, PropagationError, ReplicaOf, Secret, Text};
+use crate::setting::{DisklessLoad, PropagationError, ProtectData, ReplicaOf, Secret, Text};
 
 directives! {
     /// The directives for the primary to replicate from, the backlog, and replica behaviour.
@@ -56,6 +56,9 @@ directives! {
         /// Ringfort only. Whether hash field TTLs are sent inside EVAL while a replica may
         /// [lack them](limits.md#newer-commands-on-older-replicas). All replicas then need EVAL.
         repl_guard_field_ttls: bool = "repl-guard-field-ttls", ValueSyntax::Own, 0, "yes";
+        /// Ringfort only. Whether a replica refuses the full sync of a primary that has
+        /// [restarted with less data](replication.md#a-primary-that-restarts-without-its-data).
+        repl_protect_data: ProtectData = "repl-protect-data", ValueSyntax::Own, 0, "auto";
         /// Use a second connection for a full sync with Redis 8.
         repl_rdb_channel: bool = "repl-rdb-channel", ValueSyntax::Own, HIDDEN, "yes";
         /// The memory in which a replica buffers the log during a full sync; the rest goes to a

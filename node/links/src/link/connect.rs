@@ -16,6 +16,7 @@ use ringfort_replication::interleaved::Receiver;
 use ringfort_replication::replica::LinkRequest;
 use ringfort_replication::synchronous::Ticket;
 use ringfort_resp::log_text;
+use ringfort_server::conditions::until;
 use ringfort_server::session::Session;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, Handle, outgoing};
 
@@ -23,7 +24,7 @@ use crate::link::follower::{primary_address, update_follower};
 use crate::link::incoming::{
     Framing, begin_sync, incoming, link_resumed, receive_sync, resume_receiving,
 };
-use crate::link::{LinkPhase, PrimaryLink, become_streaming, close_link, main_link};
+use crate::link::{LinkPhase, PrimaryLink, become_streaming, close_link, main_link, protection};
 use crate::serve::close_replicas;
 use crate::{Context, failover, join};
 
@@ -109,6 +110,9 @@ pub(super) async fn connect<C: Context>(cx: Handle<C>, attempt: u64) {
         return;
     }
     let cx = &cx;
+    // A cluster names the primary while the node still loads its files. The primary would take a
+    // snapshot for each request, which this node could not accept.
+    until(cx, |cx| cx.replication().shared.persistence.has_started()).await;
     let (host, port) = primary_address(&*cx.borrow());
     ringfort_server::notice!("Connecting to the primary at {host}:{port}");
     ringfort_server::notice!("Starting the replication handshake");
@@ -246,6 +250,9 @@ pub(super) fn advance_handshake<C: Context>(
     link.output.extend(pending.handshake.poll_send().unwrap_or_default());
     let Some(outcome) = pending.handshake.poll_outcome() else { return Some(used) };
     update_follower(cx, |follower, _| follower.handle_accepted());
+    if outcome.offer().is_some_and(|offer| !protection::accepts(cx, offer)) {
+        return None;
+    }
     note_primary(cx, pending.handshake.primary());
     let bulk = || Framing::Bulk(BulkReader::new());
     link.phase = match outcome {

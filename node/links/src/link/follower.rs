@@ -1,5 +1,6 @@
 //! Passes inputs to the replica's [`Follower`], and performs its actions. Runs on worker 0.
 
+use ringfort_cluster::sentinel::Info;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::replica::{Follower, FollowerAction};
@@ -10,6 +11,7 @@ use ringfort_server::tasks::sleep_ms;
 
 use crate::link::connect::connect;
 use crate::link::incoming::{discard_sync, set_load_suspended};
+use crate::link::protection;
 use crate::role::update_stale;
 use crate::{Context, failover};
 
@@ -56,12 +58,7 @@ fn perform(cx: &mut impl Context, action: FollowerAction) {
     let handle = cx.task_handle();
     match action {
         FollowerAction::Connect { attempt } => cx.spawn(connect(handle, attempt)),
-        FollowerAction::AskReplid { attempt } => cx.spawn(async move {
-            let replid = ask_replid(&handle).await;
-            update_follower(&mut *handle.borrow_mut(), |follower, now_ms| {
-                follower.handle_replid(attempt, replid, now_ms);
-            });
-        }),
+        FollowerAction::AskReplid { attempt } => cx.spawn(poll_primary(handle, attempt)),
         FollowerAction::SuspendLoad => set_load_suspended(cx, true),
         FollowerAction::ResumeLoad => set_load_suspended(cx, false),
         FollowerAction::DiscardSync { reason } => discard_sync(cx, &reason),
@@ -89,13 +86,22 @@ pub fn target_of(cx: &impl Context, host: String, port: u16) -> Target {
     }
 }
 
-/// Fetches the primary's replication ID from its INFO. Returns `None` if that fails.
-async fn ask_replid(cx: &Handle<impl Context>) -> Option<Replid> {
+/// Asks a refused primary for its INFO, which shows whether the reason still holds.
+async fn poll_primary(cx: Handle<impl Context>, attempt: u64) {
     let (host, port) = primary_address(&*cx.borrow());
     let target = target_of(&*cx.borrow(), host, port);
-    let answer = ask(cx, &target, [&b"INFO"[..], b"replication"], ASK_TIMEOUT_MS).await.ok()?;
-    let Value::Bulk(text) = answer else { return None };
-    let value =
-        text.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"master_replid:"));
-    Replid::parse(value?.trim_ascii_end())
+    let answer = ask(&cx, &target, [&b"INFO"[..]], ASK_TIMEOUT_MS).await;
+    let cx = &mut *cx.borrow_mut();
+    if !cx.replication().shared.follower().is_polling(attempt) {
+        return;
+    }
+    let info = match &answer {
+        Ok(Value::Bulk(text)) => Some(Info::read(&String::from_utf8_lossy(text))),
+        _ => None,
+    };
+    if answer.is_ok() {
+        protection::compare(cx, info.as_ref());
+    }
+    let replid = info.and_then(|info| Replid::parse(info.replid?.as_bytes()));
+    update_follower(cx, |follower, now_ms| follower.handle_replid(attempt, replid, now_ms));
 }

@@ -29,6 +29,7 @@ mod follower;
 pub(crate) mod incoming;
 mod install;
 pub(crate) mod parallel;
+mod protection;
 mod watch;
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -39,8 +39,8 @@ pub async fn loaded(cx: &Handle<impl Context>) {
         if was_truncated {
             machine.handle_truncated_log();
         }
-        if let Some(checkpoint) = checkpoint {
-            machine.handle_recovered(checkpoint.summary, facts);
+        if let Some(summary) = checkpoint.and_then(|checkpoint| checkpoint.summary) {
+            machine.handle_recovered(summary, facts);
         }
         machine.handle_loaded(facts);
     })
@@ -112,7 +112,7 @@ pub fn with_facts<T>(cx: &impl Context, inspect: impl FnOnce(&mut Machine, &Fact
         has_link_failed,
         syncs_each_write: persistence.appendonly
             && persistence.appendfsync == AppendFsync::Always
-            && !persistence.no_appendfsync_on_rewrite
+            && !cx.config().suspends_fsync_for_snapshots()
             && !shared.synchronous.has_changed_directory.load(Relaxed),
         synced,
         allows_stale_reads: config.quorum_allow_stale_reads,

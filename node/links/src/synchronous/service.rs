@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_cluster::sentinel::{CHANNEL, Hello};
+use ringfort_cluster::sentinel::Hello;
 use ringfort_replication::synchronous::{Address, Service, Status};
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_server::holds::{self, Cause, FOREVER};
@@ -59,11 +59,8 @@ pub fn refusal(cx: &impl Context) -> Error {
 }
 
 /// Learns from a sentinel's hello message which node it regards as the primary.
-pub fn note_published(cx: &impl Context, channel: &[u8], message: &[u8]) {
-    if channel == CHANNEL.as_bytes()
-        && cx.history().restrictions.has(Cause::LooksFailed)
-        && let Some(hello) = Hello::read(message)
-    {
+pub(crate) fn note_hello(cx: &impl Context, hello: &Hello) {
+    if cx.history().restrictions.has(Cause::LooksFailed) {
         let mut machine = cx.replication().shared.synchronous.machine();
         machine.handle_hello(&Address::new(&hello.primary_host, hello.primary_port));
         cx.history().restrictions.look_failed(machine.looks_failed_until_ms());

@@ -34,7 +34,7 @@ const SPIN_US: u64 = 20;
 /// Stands for `None` in an atomic log offset.
 const NO_OFFSET: u64 = u64::MAX;
 
-/// Returns the position at the end of the log, if this node is a complete synchronous member.
+/// Returns the position at the end of the log, if the AOF is to record it.
 pub type CheckpointSource = Arc<dyn Fn() -> Option<Checkpoint> + Send + Sync>;
 
 /// Copies the replication log to the AOF, and tracks how much of it is written and synced.
@@ -324,7 +324,7 @@ impl Appender {
             self.write_increments(output, end.min(closed_at), checkpoint.as_ref(), &mut reached);
         // After a crash, a synchronous member knows only the offset of the last checkpoint in its
         // AOF. So it must not acknowledge a later one, even if those commands are in the file.
-        if checkpoint.is_some() {
+        if checkpoint.is_some_and(|checkpoint| checkpoint.summary.is_some()) {
             reached = if written.is_ok() { end } else { 0 };
         }
         self.update(|machine| machine.handle_written(reached, described(&written)));

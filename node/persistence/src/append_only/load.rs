@@ -7,7 +7,7 @@
 //! truncated. Any other damage stops the load and leaves the files unchanged.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
@@ -39,6 +39,7 @@ use crate::append_only::rewrite::Rewrite;
 use crate::append_only::{AofDirectory, checksum, open_append_only};
 use crate::file_source::FileSource;
 use crate::load::{self, Duplicates, LoadPass, StreamPosition, try_begin_load};
+use crate::stored::StartupData;
 use crate::{Context, PersistenceError, snapshot, stored};
 
 /// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
@@ -47,18 +48,20 @@ use crate::{Context, PersistenceError, snapshot, stored};
 pub async fn begin<C: Context>(
     cx: &Handle<C>,
     load_guard: &load::LoadGuard,
-) -> Result<(), PersistenceError> {
+) -> Result<StartupData, PersistenceError> {
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     let directory = AofDirectory::of(&*cx.borrow());
     let manifest = read_manifest(cx, &directory).await?;
     if manifest.is_empty() {
-        stored::load_snapshot(cx, load_guard).await?;
+        let data = stored::load_snapshot(cx, load_guard).await?;
         snapshot::interrupt(cx).await;
         let first = Rewrite::begin(&*cx.borrow());
         let written = first.run(cx).await;
         lock(&shared.append_only.rewrites).reset_statistics();
-        return written.map_err(unwritable);
+        written.map_err(unwritable)?;
+        return Ok(data);
     }
+    warn_of_ignored_snapshot(&*cx.borrow(), &directory, &manifest);
     let started = Instant::now();
     let (loaded, checkpoints) = load_all(cx, load_guard, &directory, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
@@ -69,7 +72,23 @@ pub async fn begin<C: Context>(
     // Replayed commands do not count in the statistics.
     on_all_workers(cx, C::reset_statistics).await;
     shared.append_only.was_truncated.store(checkpoints.is_truncated, Release);
-    resume_appending(cx, directory, manifest, loaded, checkpoints.last).await
+    resume_appending(cx, directory, manifest, loaded, checkpoints.last).await?;
+    Ok(StartupData::Aof { offset: checkpoints.last_offset })
+}
+
+/// An RDB file that has appeared after the AOF's last change may be a backup that an operator
+/// expects to be loaded. The inode's time counts, because a copy may keep the time of modification.
+fn warn_of_ignored_snapshot(cx: &impl Context, directory: &AofDirectory, manifest: &Manifest) {
+    let changed = |path: &Path| path.metadata().ok().map(|file| (file.ctime(), file.ctime_nsec()));
+    let snapshot = cx.config().persistence.dbfilename.as_path();
+    let aof_changed = manifest.files().map(|entry| changed(&directory.path(&entry.name))).max();
+    if changed(snapshot) > aof_changed.flatten() {
+        ringfort_server::warning!(
+            "{} is newer than the AOF, but is not loaded because 'appendonly' is 'yes'. The next \
+             save overwrites it. If it is a backup, copy it elsewhere and use 'ringfort restore'",
+            snapshot.display()
+        );
+    }
 }
 
 /// Servers evaluate some JSON writes differently, so an AOF that does not name its writer may have

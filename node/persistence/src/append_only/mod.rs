@@ -82,7 +82,7 @@ impl AppendOnly {
         AppendOnly { restrictions, ..AppendOnly::default() }
     }
 
-    /// Sets where the appender gets a synchronous member's checkpoints. Call it once, before the
+    /// Sets where the appender gets its checkpoints. Call it once, before the
     /// workers start. A second call panics.
     pub fn set_checkpoint_source(&self, source: CheckpointSource) {
         assert!(self.checkpoints.set(source).is_ok(), "the AOF has one source of checkpoints");

@@ -22,6 +22,8 @@ pub struct Counter {
     pub is_paused: bool,
     /// Whether an asynchronous failover may take increments back.
     pub may_lose_writes: bool,
+    /// Whether it makes no reads, which can be stale on an asynchronous node.
+    pub only_writes: bool,
     /// The last value that was acknowledged or read.
     value: i64,
     /// The number of acknowledged increments.
@@ -45,6 +47,15 @@ impl Counter {
         }
     }
 
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Requires the key to have at least `value` from now on, whatever has been acknowledged.
+    pub fn expect(&mut self, value: i64) {
+        self.value = value;
+    }
+
     pub fn is_idle(&self) -> bool {
         self.request.is_none()
     }
@@ -52,7 +63,7 @@ impl Counter {
     fn send(&mut self, fleet: &Fleet, route: Option<usize>, random: &mut Random) {
         self.host = route.unwrap_or(self.host);
         // A read goes to any node, so that it finds a former primary that has not noticed yet.
-        self.is_reading = !self.is_asking && random.percent(30);
+        self.is_reading = !self.is_asking && random.percent(30) && !self.only_writes;
         let host = if self.is_reading { random.index(fleet.hosts.len()) } else { self.host };
         let filler = (self.fills_cache && !self.is_reading).then(|| {
             format!("SETEX {}:{} 100000 {}", self.key, self.attempts, ".".repeat(FILLER_BYTES))

@@ -12,6 +12,7 @@ mod delivery;
 mod faults;
 pub mod handover;
 mod load;
+pub mod lost_data;
 pub mod races;
 mod request;
 pub mod sentinel;

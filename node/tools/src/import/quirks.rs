@@ -64,8 +64,16 @@ impl Quirks {
         let has_field_ttl = is_dragonfly && has_command(source, b"FIELDTTL", &[b"field"])?;
         let needs_field_ttl =
             has_field_ttl && !has_command(source, b"HPEXPIRETIME", &[b"FIELDS", b"1", b"field"])?;
-        let has_sorted_set_ttl = is_garnet && has_command(source, b"ZTTL", &[b"MEMBERS", b"1", b"member"])?;
-        Ok(Quirks { expiry, conversions, is_garnet, has_sorted_set_ttl, has_field_ttl, needs_field_ttl })
+        let has_sorted_set_ttl =
+            is_garnet && has_command(source, b"ZTTL", &[b"MEMBERS", b"1", b"member"])?;
+        Ok(Quirks {
+            expiry,
+            conversions,
+            is_garnet,
+            has_sorted_set_ttl,
+            has_field_ttl,
+            needs_field_ttl,
+        })
     }
 
     /// Whether a value of this type must be inspected, so that DUMP must not copy it.
@@ -101,7 +109,11 @@ impl Quirks {
     }
 
     /// Fails if a member has a TTL, among a sorted set's `pairs` of a score and a member.
-    pub async fn check_scored_members(&self, reader: &KeyReader<'_>, pairs: &[Vec<u8>]) -> Result<(), Refusal> {
+    pub async fn check_scored_members(
+        &self,
+        reader: &KeyReader<'_>,
+        pairs: &[Vec<u8>],
+    ) -> Result<(), Refusal> {
         if !self.has_sorted_set_ttl || self.conversions.drop_member_ttls || pairs.is_empty() {
             return Ok(());
         }
