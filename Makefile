@@ -96,7 +96,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = scripts/dashboard_picture.py scripts/slowest_tests.py perf/search commands/type-tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
+lint: LINTED_PYTHON = scripts/dashboard_picture.py scripts/slowest_tests.py perf/search commands/type-tests node/tests/valkey node/tests/python/procedures.py node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
 	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
 lint: lint-rust ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	shellcheck replication/model/check perf/durability-instructions.sh perf/contention/run
@@ -222,7 +222,7 @@ sim-busy: ## the same for failovers and migrations during which one node is busy
 sim-tier: ## the same for nodes, replica sets and clusters whose tier takes every value at once
 	$(SIMULATE) -p ringfort-simulator with_a_tier -- --nocapture
 
-sim-sentinel-nodes: ## the same for real synchronous members under a sentinel
+sim-sentinel-nodes: ## the same for real nodes under a sentinel
 	$(SIMULATE) -p ringfort-simulator every_watched_shard_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
