@@ -5,9 +5,10 @@ use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use ringfort_net::listen::{listen_tcp, listen_unix};
-use ringfort_net::{Backend, EndReason, Event, Token, Waker};
+use ringfort_net::{Backend, DriverOptions, EndReason, Event, Token, Waker};
 
 use crate::SMALL;
 use crate::echo::{Echo, pattern};
@@ -85,12 +86,36 @@ fn reset_connection_ends_once_with_its_errno(backend: Backend) {
     while server.connections.is_empty() {
         server.iterate();
     }
-    socket2::SockRef::from(&stream).set_linger(Some(std::time::Duration::ZERO)).unwrap();
+    socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
     drop(stream);
     while server.ended.is_empty() {
         server.iterate();
     }
     assert_eq!(server.ended, [(Token(0), EndReason::Errno(libc::ECONNRESET))]);
+}
+
+/// Regression: the end was missed, so a replica's promotion waited forever for its link to close.
+fn reset_or_hang_up_after_many_buffers_ends_the_connection(backend: Backend) {
+    for bytes in [1, 20_000, 49_000, 60_000] {
+        for is_reset in [false, true] {
+            let mut server = Echo::new(backend, DriverOptions { buffers: 256, ..SMALL });
+            server.echo = false;
+            let mut stream = TcpStream::connect(server.listen()).unwrap();
+            while server.connections.is_empty() {
+                server.iterate();
+            }
+            stream.write_all(&pattern(bytes)).unwrap();
+            if is_reset {
+                socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
+                drop(stream);
+            } else {
+                server.sockets.hang_up(server.slot(Token(0)));
+            }
+            while server.ended.is_empty() {
+                server.iterate();
+            }
+        }
+    }
 }
 
 fn paused_connection_receives_nothing_until_resumed(backend: Backend) {
@@ -487,6 +512,7 @@ on_both_drivers! {
     echoes_over_a_unix_socket,
     serves_a_thousand_connections,
     reset_connection_ends_once_with_its_errno,
+    reset_or_hang_up_after_many_buffers_ends_the_connection,
     paused_connection_receives_nothing_until_resumed,
     stalled_reader_blocks_no_other_connection_and_can_be_closed,
     closed_connection_gives_no_more_events_even_with_completions_waiting,

@@ -107,6 +107,8 @@ struct Connection {
     receiving: bool,
     /// The number of receives that take a single buffer each, before the next multishot receive.
     single_receives: u8,
+    /// The number of buffers received since the socket was last empty.
+    burst_buffers: u8,
     /// Whether the connection is in the [`RearmQueue`].
     rearming: bool,
     /// The sequence number of the receive that last brought bytes. The least recently served
@@ -355,6 +357,12 @@ impl Driver for Uring {
 
     fn socket(&self, index: u32) -> BorrowedFd<'_> {
         self.connections[index as usize].socket()
+    }
+
+    fn shut_down(&mut self, index: u32, directions: Shutdown) {
+        let _ = SockRef::from(&self.socket(index)).shutdown(directions);
+        // Older kernels miss this shutdown even after a short burst.
+        self.restart_receive(index);
     }
 
     fn set_receiving(&mut self, index: u32, is_wanted: bool) {

@@ -3,6 +3,9 @@
 //!
 //! A connection that sends long values gets one buffer at a time instead. The rest of a value then
 //! stays in the socket, from which the caller reads it straight to its destination.
+//!
+//! A multishot receive can miss a reset or a local shutdown that arrives together with data, and then
+//! waits forever. A new receive reports it, so the receive is restarted where that can happen.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -18,6 +21,10 @@ use crate::driver::{Completion, ReceiveBuffer};
 /// The number of receives without a direct read after which a connection returns to a multishot
 /// receive.
 const SINGLE_RECEIVES: u8 = 16;
+
+/// After this many buffers in a row, the kernel interrupts a multishot receive to serve others, and
+/// may forget that the socket was shut down.
+const LONG_BURST_BUFFERS: u8 = 32;
 
 /// The connections whose receive must be submitted again, least recently served first. The order
 /// keeps a connection that streams from starving the others when buffers are scarce.
@@ -84,6 +91,14 @@ impl Uring {
         !is_receiving
     }
 
+    /// Cancels the connection's receive, whose completion then submits a new one.
+    #[cold]
+    pub(super) fn restart_receive(&mut self, index: u32) {
+        if self.connections[index as usize].receiving {
+            self.cancel(Operation::Receive.user_data(index));
+        }
+    }
+
     /// Hands returned receive buffers back to the kernel, and resubmits the receives that have
     /// stopped. Returns `false` if more can be resubmitted after the next `io_uring_enter`, which
     /// therefore must not block.
@@ -136,6 +151,11 @@ impl Uring {
         }
         let id = cqueue::buffer_select(completion.flags())?;
         self.rearm.note_receive(connection);
+        if cqueue::sock_nonempty(completion.flags()) {
+            connection.burst_buffers = connection.burst_buffers.saturating_add(1);
+        } else if std::mem::take(&mut connection.burst_buffers) >= LONG_BURST_BUFFERS {
+            self.restart_receive(index);
+        }
         Some(self.buffers.take(id, completion.result() as usize))
     }
 
