@@ -52,7 +52,13 @@ fn expand(
     if has_fixed_role(program) || !is_plain_word(word) || is_file(word) {
         return Ok(args);
     }
-    match subcommand(word)? {
+    let name = subcommand(word)?;
+    let asks_for_help = args.get(2).is_some_and(|next| next == "help" && !is_file(next));
+    if asks_for_help && matches!(name, "check" | "proxy" | "sentinel") {
+        args.swap(1, 2);
+        return expand(args, is_file);
+    }
+    match name {
         "help" => {
             args.remove(1);
             let topic = args.get(1).filter(|topic| is_plain_word(topic));
@@ -119,6 +125,8 @@ mod tests {
             ("ringfort help sentinel", "ringfort --help"),
             ("ringfort help --port 1", "ringfort --help"),
             ("ringfort help cluster create", "ringfort cluster create --help"),
+            ("ringfort proxy help", "ringfort --help"),
+            ("ringfort check help", "ringfort check --help"),
             ("ringfort version", "ringfort --version"),
             ("ringfort sentinel a.conf --port 1", "ringfort a.conf --port 1 --sentinel"),
         ] {
