@@ -134,7 +134,15 @@ mod tests {
     #[test]
     fn every_prefix_of_a_valid_write_is_torn_with_or_without_zeros() {
         let place = format!("#PLACE:{}:17:3:00ff00ff00ff00ff\r\n", "a1".repeat(20));
-        for valid in [SET, b"#TS:1700000000\r\n", place.as_bytes()] {
+        let annotations: [&[u8]; 6] = [
+            b"#TS:1700000000\r\n",
+            b"#OFFSET:17\r\n",
+            b"#REPLOFFSET:17\r\n",
+            b"#QUORUM:0:5 1-0\r\n",
+            b"#DIALECT:redis\r\n",
+            b"#FILTERS:bf-error-rate 0.01\r\n",
+        ];
+        for valid in [SET, place.as_bytes()].into_iter().chain(annotations) {
             for length in 0..valid.len() {
                 for zeros in [0, 1, 5000] {
                     let tail = [&valid[..length], &vec![0; zeros]].concat();

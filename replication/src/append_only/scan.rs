@@ -141,9 +141,13 @@ impl Scanner {
                     name.starts_with(line)
                         || line.strip_prefix(name).is_some_and(|rest| rest.iter().all(is_valid))
                 };
+                let is_text = |byte: &u8| !byte.is_ascii_control();
                 continues(b"#TS:", u8::is_ascii_digit)
                     || continues(b"#OFFSET:", u8::is_ascii_digit)
-                    || continues(b"#QUORUM:", |byte| !byte.is_ascii_control())
+                    || continues(b"#REPLOFFSET:", u8::is_ascii_digit)
+                    || continues(b"#QUORUM:", is_text)
+                    || continues(b"#DIALECT:", is_text)
+                    || continues(b"#FILTERS:", is_text)
                     || continues(b"#PLACE:", |byte| byte.is_ascii_alphanumeric() || *byte == b':')
             }
         }
