@@ -10,7 +10,7 @@ use ringfort_sort::ColdSort;
 
 use super::Machine;
 use super::address::{Address, is_ip};
-use super::own::{LocalSentinel, SentinelOptions, SentinelOutput};
+use super::own::{LocalSentinel, Periods, SentinelOptions, SentinelOutput};
 use super::primary::{PeerView, Primary};
 use crate::id::NodeId;
 use crate::random::Random;
@@ -88,6 +88,33 @@ pub fn subject(words: &[Vec<u8>]) -> Vec<Vec<u8>> {
     };
     let keys = positions.iter().filter_map(|at| arguments.get(*at).cloned());
     std::iter::once(name.into()).chain(keys).collect()
+}
+
+/// Returns the name of the primary that a `sentinel` line is about, if any.
+pub fn monitored_name(words: &[Vec<u8>]) -> Option<Vec<u8>> {
+    subject(words).into_iter().nth(1)
+}
+
+/// Returns the line that gives a [`subject`] the value which [`Machine::lines`] omits, if it has one.
+pub fn unset_line(subject: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+    let periods = Periods::default();
+    let value = match str::from_utf8(subject.first()?).ok()? {
+        "down-after-milliseconds" => decimal(periods.default_down_after),
+        "failover-timeout" => decimal(periods.default_failover_timeout),
+        "parallel-syncs" => b"1".to_vec(),
+        "master-reboot-down-after-period" | "announce-port" => b"0".to_vec(),
+        "deny-scripts-reconfig" => b"yes".to_vec(),
+        "resolve-hostnames" | "announce-hostnames" => b"no".to_vec(),
+        "notification-script"
+        | "client-reconfig-script"
+        | "auth-pass"
+        | "auth-user"
+        | "announce-ip"
+        | "sentinel-user"
+        | "sentinel-pass" => Vec::new(),
+        _ => return None,
+    };
+    Some([subject, &[value]].concat())
 }
 
 /// Whether a configuration may have only one line with this [`subject`].
@@ -222,11 +249,11 @@ impl Machine {
             ("parallel-syncs", [count]) => {
                 settings.parallel_syncs = number(count).try_into().unwrap_or(0);
             }
-            ("notification-script", [path]) if !is_executable(path) => {
+            ("notification-script", [path]) if !path.is_empty() && !is_executable(path) => {
                 return Err("Notification script seems non existing or non executable.".to_owned());
             }
             ("notification-script", [path]) => settings.notification_script = (*path).to_owned(),
-            ("client-reconfig-script", [path]) if !is_executable(path) => {
+            ("client-reconfig-script", [path]) if !path.is_empty() && !is_executable(path) => {
                 return Err("Client reconfiguration script seems non existing or non executable."
                     .to_owned());
             }

@@ -113,7 +113,7 @@ pub trait Setting: Sized + Clone + PartialEq + Default {
 }
 
 /// One line for the configuration file.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RewriteLine {
     pub text: Vec<u8>,
     /// Whether CONFIG REWRITE appends this line if the file does not contain the directive yet.

@@ -1,38 +1,76 @@
 //! What the included files have defined at startup, so that a rewrite does not copy it into the
 //! main file. Such a copy would override every later change of those files, such as a new password.
 //!
-//! The files are not read again: a value that an operator has just changed there would look like
-//! one that a client has set.
+//! A value that differs from the one in those files now may be one that an operator has just changed
+//! there. So it is written only if it also differs from the one at startup.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use ringfort_acl::User;
 use ringfort_cluster::sentinel;
 
 use super::directive::RewriteLine;
-use super::{Config, Directive};
+use super::table::find;
+use super::{Config, Loader};
+
+type Words = Vec<Vec<u8>>;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Included {
-    /// The configuration just after the last `include` line.
-    pub(super) config: Config,
-    pub(super) directives: BTreeSet<&'static str>,
+    /// The value of each included directive after the last `include` line.
+    pub(super) directives: BTreeMap<&'static str, Vec<RewriteLine>>,
     pub(super) users: Vec<User>,
-    /// The words after `sentinel` or `backend` of each such line.
-    pub(super) own_lines: Vec<Vec<Vec<u8>>>,
+    /// `sentinel` or `backend`, if the role has such lines.
+    pub(super) keyword: Option<&'static str>,
+    /// The words after the keyword of each such line.
+    pub(super) own_lines: Vec<Words>,
+}
+
+impl Config {
+    /// Returns this configuration, in which whatever the included files have come to say as well
+    /// counts as included. `own_lines` are a sentinel's current lines. Does blocking I/O.
+    pub(super) fn with_current_includes(&self, own_lines: &[Words]) -> Config {
+        let mut config = self.clone();
+        let (Some(file), Some(included)) = (&self.file, &mut config.included) else {
+            return config;
+        };
+        let Some(current) = Loader::read_included(file, included.keyword) else { return config };
+        let included = std::sync::Arc::make_mut(included);
+        let default = Config::default();
+        for (name, lines) in current.directives {
+            if find(name.as_bytes()).is_some_and(|found| found.lines(self, &default) == lines) {
+                included.directives.insert(name, lines);
+            }
+        }
+        let is_in_use = |user: &User| self.users.iter().any(|own| own == user);
+        included.users.extend(current.users.into_iter().filter(is_in_use));
+        let current_lines = current.own_lines.into_iter();
+        included.own_lines.extend(current_lines.filter(|line| own_lines.contains(line)));
+        config
+    }
 }
 
 impl Included {
-    /// Whether `lines` give `directive` the value that it has after the included files.
-    pub(super) fn has_value(&self, directive: &Directive, lines: &[RewriteLine]) -> bool {
-        directive.lines(&self.config, &Config::default()) == lines
-    }
-
     /// Returns the last included `sentinel` line that sets the same thing as `words`.
     pub(super) fn sentinel_line_like(&self, words: &[Vec<u8>]) -> Option<&[Vec<u8>]> {
         let subject = sentinel::subject(words);
         let found = self.own_lines.iter().rfind(|line| sentinel::subject(line) == subject);
         found.map(Vec::as_slice)
+    }
+
+    /// Returns a sentinel's `lines`, and one for each included option that has its default now.
+    pub(super) fn with_unset_options(&self, lines: &[Words]) -> Vec<Words> {
+        let mut lines = lines.to_vec();
+        for included in &self.own_lines {
+            let subject = sentinel::subject(included);
+            let name = sentinel::monitored_name(included);
+            let is_monitored = lines.iter().any(|line| sentinel::monitored_name(line) == name);
+            let is_set = lines.iter().any(|line| sentinel::subject(line) == subject);
+            if is_monitored && !is_set {
+                lines.extend(sentinel::unset_line(&subject));
+            }
+        }
+        lines
     }
 }
 
@@ -141,6 +179,47 @@ mod tests {
         assert_eq!(["replicaof", "hz"].map(|name| value(&files.load(), name)), ["", "20"]);
     }
 
+    /// Regression: a password that is rotated both in the file and at run time must not be copied.
+    #[test]
+    fn a_value_that_the_included_file_has_got_too_is_not_copied() {
+        let files = Files::new("INCLUDE\n", "masterauth old\nuser ann on >old\n");
+        let mut config = files.load();
+        files.edit("masterauth new\nuser ann on >new\nuser bob on >b\nhz 20\n");
+        config.set(&[("masterauth", "new"), ("hz", "20")], SetContext::default()).unwrap();
+        config.users = files.load().users;
+        config.rewrite().unwrap();
+        assert!(["masterauth", "user", "hz"].iter().all(|name| !files.main().contains(name)));
+    }
+
+    #[test]
+    fn an_overridden_password_is_reported() {
+        let files = Files::new("INCLUDE\nrequirepass old\nhz 5\n", "requirepass new\nhz 6\n");
+        let loaded = files.load_with(Loader::new());
+        let [warning] = &loaded.overrides[..] else { panic!("{:?}", loaded.overrides) };
+        assert!(warning.starts_with("'requirepass' is defined twice"), "{warning}");
+    }
+
+    #[test]
+    fn a_sentinel_keeps_a_default_that_replaces_an_included_option() {
+        let included = "sentinel monitor m 10.0.0.1 1 2\nsentinel auth-pass m old\n\
+                        sentinel parallel-syncs m 1\n";
+        let files = Files::new("INCLUDE\n", included);
+        let config = files.load_with(Loader::for_sentinel()).config;
+        let lines = ["monitor m 10.0.0.1 1 2".split(' ').map(Vec::from).collect()];
+        rewrite_sentinel(&config, &sentinel::NAMES, &lines, None).unwrap();
+        assert!(files.main().ends_with("REWRITE\nsentinel auth-pass m \"\"\n"), "{}", files.main());
+    }
+
+    /// Regression: the state of a primary that is no longer included must not stop the next start.
+    #[test]
+    fn a_sentinel_drops_the_state_of_a_primary_that_is_no_longer_included() {
+        let main = "INCLUDE\nsentinel config-epoch m 0\nsentinel known-replica m 10.0.0.2 1\n\
+                    sentinel auth-pass mistyped x\n";
+        let loaded = Files::new(main, "").load_with(Loader::for_sentinel());
+        let lines: Vec<_> = loaded.own_lines.iter().map(|line| line.words.join(&b' ')).collect();
+        assert_eq!(lines, [b"auth-pass mistyped x"]);
+    }
+
     #[test]
     fn a_handwritten_override_stays() {
         let files = Files::new("INCLUDE\nhz 30\n", "hz 30\n");
@@ -161,7 +240,7 @@ mod tests {
             line.starts_with("user ann off") && line.ends_with("-@all") && !line.contains('#'),
             "{line}"
         );
-        let [warning] = &loaded.repeated_users[..] else { panic!("{:?}", loaded.repeated_users) };
+        let [warning] = &loaded.overrides[..] else { panic!("{:?}", loaded.overrides) };
         assert!(warning.contains("'ann' is defined twice: at line 2 in the file"), "{warning}");
         assert!(warning.contains("included.conf") && warning.contains("main.conf"), "{warning}");
     }

@@ -10,7 +10,7 @@ mod keywords;
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
 use std::io;
@@ -28,11 +28,11 @@ use rustix::io::Errno;
 pub use self::error::{ConfigError, ConfigLine, ConfigSource};
 pub use self::keywords::is_first_word;
 use self::keywords::{GUARDS, RETIRED, intended_word};
-use super::directive::{INERT, MULTI};
+use super::directive::{INERT, MULTI, SENSITIVE};
 use super::get_set::is_pattern;
 use super::included::Included;
-use super::table::find;
-use super::users::{UserLine, repeated_users};
+use super::table::{directives, find};
+use super::users::{UserLine, defined_twice, repeated_users};
 use super::{Config, Directive, quote};
 
 /// The maximum nesting depth of `include`. It also stops include cycles.
@@ -48,8 +48,9 @@ pub struct LoadedConfig {
     pub unused: Vec<&'static str>,
     /// The files of the `loadmodule` lines whose modules Ringfort lacks.
     pub missing_modules: Vec<String>,
-    /// A warning for each user that two files or options define.
-    pub repeated_users: Vec<String>,
+    /// A warning for each user that is defined twice, and for each included password that another
+    /// line overrides.
+    pub overrides: Vec<String>,
     /// Whether the command line had neither a file nor an option.
     pub all_defaults: bool,
     /// The configuration lines specific to a sentinel (`sentinel …`) or a proxy (`backend …`),
@@ -89,8 +90,8 @@ pub struct Loader {
     /// The notices about `loadmodule` lines for modules that are built in.
     modules: Vec<&'static str>,
     missing_modules: Vec<String>,
-    /// The directives that included files have set.
-    included_directives: BTreeSet<&'static str>,
+    /// The directives that included files have set, each with the last such line.
+    included_directives: BTreeMap<&'static str, ConfigLine>,
     /// The configuration just after the last `include` line.
     after_includes: Option<Config>,
 }
@@ -169,9 +170,10 @@ impl Loader {
         }
         self.config.users = self.config.declared_users(&self.user_lines)?;
         self.config.settle();
+        let mut overrides = repeated_users(&self.user_lines);
+        overrides.extend(self.overridden_passwords());
         self.config.included = self.take_included()?.map(Arc::new);
         self.drop_overridden_sentinel_lines();
-        let repeated_users = repeated_users(&self.user_lines);
         // Check the log file now, while errors can still be reported on standard error.
         if let Some(path) = self.config.path_of(&self.config.process.logfile) {
             try_log(&path).map_err(|error| ConfigError::LogFile { path, error })?;
@@ -184,9 +186,26 @@ impl Loader {
             config,
             unused,
             missing_modules,
-            repeated_users,
+            overrides,
             all_defaults: false,
             own_lines,
+        })
+    }
+
+    /// Returns what the files that `file` includes define now, unless one of them is invalid.
+    pub(super) fn read_included(file: &Path, keyword: Option<&'static str>) -> Option<Included> {
+        let own = keyword.map(|keyword| (keyword, Vec::new()));
+        let mut loader = Loader { own, ..Loader::new() };
+        loader.read_main_file(file).ok()?;
+        loader.take_included().ok()?
+    }
+
+    fn overridden_passwords(&self) -> impl Iterator<Item = String> {
+        self.given.iter().filter_map(|(directive, last)| {
+            let included = self.included_directives.get(directive.name)?;
+            let subject = format!("'{}'", directive.name);
+            let is_overridden = directive.is(SENSITIVE) && included.source != last.source;
+            is_overridden.then(|| defined_twice(&subject, included, last))
         })
     }
 
@@ -197,9 +216,11 @@ impl Loader {
         let users = user_lines.map(|line| line.user(self.config.new_channels()));
         let own_lines =
             self.own.iter().flat_map(|(_, lines)| lines).filter(|line| line.is_included);
+        let default = Config::default();
+        let included = directives().filter(|each| self.included_directives.contains_key(each.name));
         Ok(Some(Included {
-            config,
-            directives: std::mem::take(&mut self.included_directives),
+            directives: included.map(|each| (each.name, each.lines(&config, &default))).collect(),
+            keyword: self.own.as_ref().map(|(keyword, _)| *keyword),
             users: users.collect::<Result<_, _>>()?,
             own_lines: own_lines.map(|line| line.words.clone()).collect(),
         }))
@@ -213,6 +234,20 @@ impl Loader {
         let subjects = main_lines.map(|line| sentinel::subject(&line.words));
         let stored: BTreeSet<_> = subjects.filter(|subject| sentinel::is_unique(subject)).collect();
         lines.retain(|line| !line.is_included || !stored.contains(&sentinel::subject(&line.words)));
+        if self.config.included.is_none() {
+            return;
+        }
+        // The stored state of a primary outlives its removal from an included file.
+        let names_in = |option: &[u8]| -> BTreeSet<_> {
+            let lines = lines.iter().filter(|line| {
+                sentinel::subject(&line.words).first().is_some_and(|first| first == option)
+            });
+            lines.map(|line| sentinel::monitored_name(&line.words)).collect()
+        };
+        let removed = &names_in(b"config-epoch") - &names_in(b"monitor");
+        lines.retain(|line| {
+            line.is_included || !removed.contains(&sentinel::monitored_name(&line.words))
+        });
     }
 
     /// Applies the file at `path`, which the `include` line at `place` names, if any. Returns its
@@ -294,7 +329,7 @@ impl Loader {
                 return wrong(reason);
             }
             if is_included {
-                self.included_directives.insert(directive.name);
+                self.included_directives.insert(directive.name, place());
             }
             match known {
                 Some(known) => self.given[known].1 = place(),

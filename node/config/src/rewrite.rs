@@ -47,7 +47,8 @@ impl Config {
     /// Writes this configuration to the file the node was started with. Does blocking I/O.
     pub fn rewrite(&self) -> Result<(), RewriteError> {
         let file = self.file.as_deref().ok_or(RewriteError::NoFile)?;
-        update_file(file, |old| self.rewritten(old)).map_err(RewriteError::Io)
+        let config = self.with_current_includes(&[]);
+        update_file(file, |old| config.rewritten(old)).map_err(RewriteError::Io)
     }
 
     /// Returns the file text `old`, updated with this configuration's values.
@@ -102,7 +103,10 @@ pub fn rewrite_sentinel(
     let file = config.file.as_deref().expect("a sentinel has a configuration file");
     let file = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     let (old, mode) = (fs::read(&file)?, fs::metadata(&file)?.permissions());
-    replace_file(&file, &rewritten_sentinel(&old, config, names, lines, users), Some(mode))
+    let config = config.with_current_includes(lines);
+    let users = users.map(|users| users.with_current_includes(&[]));
+    let text = rewritten_sentinel(&old, &config, names, lines, users.as_ref());
+    replace_file(&file, &text, Some(mode))
 }
 
 fn rewritten_sentinel(
@@ -132,6 +136,8 @@ fn rewritten_sentinel(
     }
     let loglevel = directive("loglevel");
     draft.write_directive(loglevel, loglevel.lines(config, &Config::default()), included);
+    let lines =
+        included.map_or_else(|| lines.to_vec(), |included| included.with_unset_options(lines));
     for name in names {
         let mut own = Vec::new();
         let mut overriding = Vec::new();
@@ -210,17 +216,21 @@ impl Draft {
         included: Option<&Included>,
     ) {
         let name = directive.name;
-        let included = included.filter(|included| included.directives.contains(name));
+        let included = included.and_then(|included| included.directives.get(name));
         // Earlier lines would not override the included files, and belong to the operator.
         let first = if included.is_some() { self.after_includes } else { 0 };
         if let Some(included) = included {
-            if included.has_value(directive, &lines) && !self.has_handwritten(name, first) {
+            if *included == lines && !self.has_handwritten(name, first) {
                 return self.write_from(first, name, Vec::new());
             }
             // Without a line, the included value would apply instead of the default.
             lines.iter_mut().for_each(|line| line.force = true);
             if lines.is_empty() {
-                lines.push(RewriteLine::quoted(name, directive.default.as_bytes(), true));
+                lines.push(match name {
+                    // Redis rejects the empty default.
+                    "replicaof" => RewriteLine::new(name, b"no one", true),
+                    _ => RewriteLine::quoted(name, directive.default.as_bytes(), true),
+                });
             }
         }
         // Save points add up, so those of an included file must be cleared first.

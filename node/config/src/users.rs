@@ -29,17 +29,18 @@ pub(super) fn repeated_users(lines: &[UserLine]) -> Vec<String> {
     let mut warnings = Vec::new();
     for line in lines {
         let Some(earlier) = latest.insert(&line.name, &line.place) else { continue };
-        warnings.push(format!(
-            "The user '{}' is defined twice: at line {} {}, and at line {} {}. Only the second \
-             definition applies, so changes to the first have no effect. Remove one of them",
-            line.name.escape_ascii(),
-            earlier.line,
-            earlier.source,
-            line.place.line,
-            line.place.source
-        ));
+        let subject = format!("The user '{}'", line.name.escape_ascii());
+        warnings.push(defined_twice(&subject, earlier, &line.place));
     }
     warnings
+}
+
+pub(super) fn defined_twice(subject: &str, first: &ConfigLine, second: &ConfigLine) -> String {
+    format!(
+        "{subject} is defined twice: at line {} {}, and at line {} {}. Only the second definition \
+         applies, so changes to the first have no effect. Remove one of them",
+        first.line, first.source, second.line, second.source
+    )
 }
 
 impl UserLine {

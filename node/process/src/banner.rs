@@ -50,7 +50,7 @@ pub fn warnings(loaded: &LoadedConfig) -> Vec<String> {
              are unknown, and data with its types is rejected"
         ));
     }
-    warnings.extend(loaded.repeated_users.iter().cloned());
+    warnings.extend(loaded.overrides.iter().cloned());
     if loaded.config.is_requirepass_overridden() {
         warnings
             .push("'requirepass' has no effect: the 'user default' line overrides it".to_owned());
