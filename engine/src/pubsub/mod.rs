@@ -101,7 +101,7 @@ impl<N: Node> Worker<N> {
         self.server_mut().feed_monitors(connection, command);
         let forward = |worker: &mut Self| N::forward_published(worker, kind, args);
         let receivers =
-            self.publish(kind, &args[1], &args[2], connection.acknowledges_writes(), forward);
+            self.publish(kind, &args[1], &args[2], connection.awaits_acknowledgement(), forward);
         let client = connection.id();
         self.answer_publish(connection, command, client, receivers);
         self.deliver_to_subscriber(index, connection);

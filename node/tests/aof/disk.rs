@@ -96,6 +96,26 @@ fn with_always_messages_wait_for_the_fsync_of_their_writes() {
     }
 }
 
+/// Regression: the write's reply is held already when the rest of its pipeline arrives.
+#[test]
+fn with_always_a_later_message_waits_for_its_publishers_write() {
+    let node = faulty("always");
+    let mut subscriber = node.connect();
+    run_all(&mut subscriber, &["SUBSCRIBE news"]);
+    InjectedDiskFault::SyncHangs.begin(&node);
+    let mut writer = node.connect();
+    for (line, field) in [("SET key 1", "cmdstat_set:"), ("PUBLISH news done", "cmdstat_publish:")]
+    {
+        writer.send_command(&words(line));
+        eventually("it has run", || {
+            node.connect().run("INFO commandstats").text().contains(field).then_some(())
+        });
+    }
+    assert!(is_unanswered(&mut subscriber));
+    InjectedDiskFault::SyncHangs.end(&node);
+    assert_eq!(subscriber.read().texts(), ["message", "news", "done"]);
+}
+
 /// Regression: with `appendfsync always`, a client saw a write that a crash could still lose.
 #[test]
 fn with_always_reads_wait_for_the_fsync_of_earlier_writes() {

@@ -111,6 +111,8 @@ pub struct Connection<R: Peers> {
     /// The number of bytes in the send in flight, or 0 if there is none.
     sending_bytes: usize,
     is_sending: bool,
+    /// Whether the role has held that send back, until its writes are durable.
+    is_send_held: bool,
     /// Whether the connection is scheduled for the output flush at the end of the event loop
     /// iteration.
     is_dirty: bool,
@@ -197,6 +199,7 @@ impl<R: Peers> Connection<R> {
             is_mid_reply: false,
             sending_bytes: 0,
             is_sending: false,
+            is_send_held: false,
             is_dirty: false,
             is_closing: false,
             has_ended: false,

@@ -87,7 +87,9 @@ fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
 #[inline]
 fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     let (output, acknowledges_writes) = connection.begin_send();
-    let Some(output) = role.keep_output(connection, output, acknowledges_writes) else { return };
+    let Some(output) = role.keep_output(connection, output, acknowledges_writes) else {
+        return connection.note_send_held();
+    };
     match connection.take_sent_insertions() {
         Some(insertions) => role.server_mut().submit_spliced(connection.slot(), output, insertions),
         None => role.server_mut().submit(connection.slot(), output),

@@ -226,6 +226,7 @@ impl<R: Peers> Connection<R> {
     pub fn end_send(&mut self) {
         self.output_bytes += self.sending_bytes as u64;
         self.is_sending = false;
+        self.is_send_held = false;
         self.sending_bytes = 0;
         self.sending_capacity = 0;
         if let Some(invalidations) = &mut self.invalidations {
@@ -254,6 +255,15 @@ impl<R: Peers> Connection<R> {
     /// Returns whether the unsent or upcoming replies may acknowledge a write.
     pub fn acknowledges_writes(&self) -> bool {
         self.acknowledges_writes
+    }
+
+    pub(crate) fn note_send_held(&mut self) {
+        self.is_send_held = true;
+    }
+
+    /// Returns whether the client may have made a write that is not acknowledged yet.
+    pub fn awaits_acknowledgement(&self) -> bool {
+        self.acknowledges_writes || self.is_send_held
     }
 
     /// Records that the client runs a command. If it `may_write`, a later WAIT must cover it. If it
