@@ -234,18 +234,14 @@ impl Primary {
                 && process.down_ms.is_none()
                 && process.informed_ms.is_none_or(|ms| ms < down_ms)
         };
-        let good = self.good_replicas(own, self.failover.kind);
         let waited_ms = own.now_ms() - self.failover.since_ms;
-        let must_wait = match self.restart {
-            // An outdated offset can keep the best replica from looking good.
-            Some(_) => {
-                (0..self.replicas.len()).any(is_waited_for) && waited_ms < PATIENCE_AFTER_RESTART_MS
-            }
-            None => good.iter().any(|at| is_waited_for(*at)) && waited_ms < PATIENCE_MS,
-        };
-        if must_wait {
+        let patience_ms =
+            if self.restart.is_some() { PATIENCE_AFTER_RESTART_MS } else { PATIENCE_MS };
+        // All replicas count, because an outdated INFO can keep the best one from looking good.
+        if (0..self.replicas.len()).any(is_waited_for) && waited_ms < patience_ms {
             return;
         }
+        let good = self.good_replicas(own, self.failover.kind);
         let Some(at) = self.best_of(good) else {
             self.abort_failover(own, "-failover-abort-no-good-slave");
             self.retry_soon(own);
