@@ -60,6 +60,7 @@ impl Primary {
                 if has_successor {
                     let more = " #it has restarted with less data than a replica";
                     self.event(own, Level::Warning, "+data-loss-failover", more);
+                    self.shorten_back_off(own);
                 }
                 self.event(own, Level::Warning, "+sdown", "");
                 // Ask the replicas for their offsets now, so that the best one is known when it

@@ -45,6 +45,8 @@ pub struct Info {
     pub replid2: Option<String>,
     /// The replication ID that a Ringfort node had before its restart.
     pub restart_replid: Option<String>,
+    /// The group whose hellos a Ringfort node has received, even before a restart.
+    pub group_tag: Option<String>,
     /// The ID of a member of a synchronous shard.
     pub member_id: Option<String>,
     /// The end of the node's replication log, in either role.
@@ -56,6 +58,8 @@ pub struct Info {
     pub omits_position: bool,
     /// Whether the node itself has found that it restarted with less data than a replica.
     pub is_outranked: bool,
+    /// Whether the node is a Ringfort primary that has had that role since its start.
+    pub has_started_as_primary: bool,
 }
 
 impl Info {
@@ -101,7 +105,11 @@ impl Info {
                 "master_repl_offset" => info.log_offset = value.parse().unwrap_or(0),
                 "second_repl_offset" => second_offset = value.parse().ok(),
                 "restart_repl_offset" => info.start_offset = value.parse().ok(),
-                "restart_status" => info.is_outranked = value == "outranked",
+                "sentinel_group" => info.group_tag = Some(value.to_owned()),
+                "restart_status" => {
+                    info.has_started_as_primary = true;
+                    info.is_outranked = value == "outranked";
+                }
                 "aof_enabled" => info.omits_position |= is_on(),
                 "redis_version" => {
                     info.omits_position |= major_version(value).is_some_and(|major| major < 7)
@@ -132,6 +140,14 @@ impl Info {
             None if self.omits_position => offset > 0 && self.keys < keys.div_ceil(2),
             None => offset > 0,
         }
+    }
+
+    /// Whether this restarted primary has taken more new writes than it lacks, compared with a node
+    /// at `offset`. Replacing it would then lose more than it saves.
+    pub fn has_overtaken(&self, offset: u64) -> bool {
+        /// Hellos and pings advance the offset too.
+        const MARGIN_BYTES: u64 = 64 << 10;
+        !self.is_outranked && self.log_offset > offset.saturating_add(MARGIN_BYTES)
     }
 }
 
@@ -211,6 +227,14 @@ mod tests {
         assert!(!lacks("redis_version:6.2.0 db0:keys=10"));
         assert!(lacks("aof_enabled:1 db0:keys=10 restart_repl_offset:99"));
         assert!(!lacks("restart_repl_offset:100"));
+    }
+
+    #[test]
+    fn only_a_serving_primary_overtakes_a_replica() {
+        assert!(Info::read("master_repl_offset:100000").has_overtaken(100));
+        assert!(!Info::read("master_repl_offset:1000").has_overtaken(100));
+        let outranked = Info::read("master_repl_offset:100000\r\nrestart_status:outranked");
+        assert!(!outranked.has_overtaken(100));
     }
 
     #[test]

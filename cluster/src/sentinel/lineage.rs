@@ -2,7 +2,8 @@
 //!
 //! Addresses are reused, for example by pods. Making a stranger a replica would overwrite its data,
 //! and exchanging hellos through it would merge two groups of sentinels. So a sentinel remembers the
-//! replication IDs of its group, and judges a node by each INFO before it does either.
+//! replication IDs of its group, and judges a node by each INFO before it does either. It forgets them in
+//! a restart, so a Ringfort node also reports a [`group_tag`].
 
 use std::collections::VecDeque;
 
@@ -15,6 +16,11 @@ use super::process::Process;
 
 /// Each promotion or restart of a primary adds an ID.
 const IDS_MAX: usize = 256;
+
+/// Names a group by one of its sentinels, and by the name under which that monitors it.
+pub fn group_tag(sentinel_id: &str, name: &[u8]) -> String {
+    format!("{sentinel_id}/{}", name.escape_ascii())
+}
 
 /// How a node's data relates to that of the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +100,12 @@ impl Primary {
         };
         // A member's IDs can change without a trace, for example when it frees its backlog.
         let is_same_process = process.run_id.is_some() && process.run_id == process.member_run_id;
+        let is_own_tag = |tag: &String| {
+            let mut ids = self.peer_views.keys().chain([&own.id]);
+            ids.any(|id| *tag == group_tag(id, &self.name))
+        };
         if self.lineage.includes(info)
+            || info.group_tag.as_ref().is_some_and(is_own_tag)
             || info.primary.as_ref().is_some_and(is_in_group)
             || is_same_process && !info.is_linked
         {

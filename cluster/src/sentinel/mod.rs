@@ -58,10 +58,13 @@ use std::net::IpAddr;
 pub use action::{Action, ConnectionId, Level};
 pub use address::is_ip;
 pub use commands::CommandEnv;
-pub use conf::{BadLine, Line, NAMES, current_name, is_unique, subject};
+pub use conf::{
+    BadLine, Line, NAMES, current_name, is_unique, monitored_name, subject, unset_line,
+};
 pub use hello::{CHANNEL, Hello};
 pub use info::{Info, Role};
 use lineage::Standing;
+pub use lineage::group_tag;
 use link::{Login, Request};
 pub use own::SentinelOptions;
 use own::{ConnectionPeer, LocalSentinel};

@@ -52,7 +52,6 @@ impl Primary {
         }
         match replica {
             None if reboots => self.note_restart(own, before.replid),
-            None if is_newly_outranked && self.restart.is_none() => self.note_restart(own, None),
             // No sentinel has promoted it: its configuration file still has its former role.
             Some(at) if reboots && role == Role::Primary => {
                 self.replicas[at].succeeded.get_or_insert_with(BTreeSet::new);
@@ -60,6 +59,12 @@ impl Primary {
             _ => {}
         }
         self.judge(own, replica);
+        if replica.is_none()
+            && self.restart.is_none()
+            && (is_newly_outranked || is_first && self.has_restarted_unseen())
+        {
+            self.note_restart(own, None);
+        }
         if has_changed {
             let word = if role == Role::Primary { "master" } else { "slave" };
             let is_right = (role == Role::Primary) == replica.is_none();

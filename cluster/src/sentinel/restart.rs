@@ -5,6 +5,7 @@
 //! a replica has more, and that replica is promoted.
 
 use super::action::Level;
+use super::info::Role;
 use super::lineage::Standing;
 use super::own::LocalSentinel;
 use super::primary::Primary;
@@ -37,6 +38,21 @@ impl Primary {
         for replica in &mut self.replicas {
             replica.process.ask_info(&mut own.out, &self.settings.renames);
         }
+    }
+
+    /// Whether the primary's first INFO shows a restart that has happened while this sentinel was
+    /// down. The replicas that it knows then come from its file.
+    pub fn has_restarted_unseen(&self) -> bool {
+        let info = &self.process.info;
+        let is_recent = info.uptime_s.is_some_and(|uptime_s| uptime_s < RESTART_PATIENCE_MS / 1000);
+        info.has_started_as_primary && is_recent && !self.replicas.is_empty()
+    }
+
+    /// The back-off after an earlier failover attempt would outlast the replicas' protection.
+    pub fn shorten_back_off(&mut self, own: &LocalSentinel) {
+        /// Lets an attempt finish that another sentinel is still running.
+        const BACK_OFF_MS: u64 = 10_000;
+        self.failover.retry_ms.get_or_insert(own.now_ms() + BACK_OFF_MS);
     }
 
     /// Ends the comparison once every replica has the primary's history, or the time is up.
@@ -72,8 +88,12 @@ impl Primary {
         let replica = &self.replicas[at].process;
         let info = &replica.info;
         // A former primary may have a high offset without the latest writes.
-        let has_latest_history =
-            restart.replids.is_empty() || info.ids().any(|id| restart.replids.contains(id));
+        let has_latest_history = match restart.replids.is_empty() {
+            true => replica.role == Role::Replica,
+            false => info.ids().any(|id| restart.replids.contains(id)),
+        };
+        let has_more = primary.lacks_data(info.log_offset, info.keys)
+            && !primary.has_overtaken(info.log_offset);
         let is_candidate = replica.standing == Standing::Member
             && replica.down_ms.is_none()
             && info.priority != Some(0)
@@ -83,7 +103,6 @@ impl Primary {
         is_candidate
             && primary.member_id.is_none()
             && primary.replid != info.replid
-            && (self.process.standing == Standing::Stranger
-                || primary.lacks_data(info.log_offset, info.keys))
+            && (self.process.standing == Standing::Stranger || has_more)
     }
 }

@@ -49,12 +49,16 @@ fn describe_start(cx: &impl Context, data: StartupData) -> Option<Restart> {
     let has_position = shared.history.identity().replid2().is_some();
     let offset = match data {
         _ if has_position => Some(shared.history.log.end()),
+        // A power failure has taken the offsets that a monitored node writes.
+        StartupData::Aof { offset: None } if shared.monitoring.is_monitored() => Some(0),
         StartupData::Aof { offset } => offset,
         StartupData::Nothing | StartupData::Snapshot => Some(0),
     };
     let may_have_lost_directory = cx.config().file.is_some() && data == StartupData::Nothing;
-    let expectation = if shared.monitoring.is_monitored() || protects == ProtectData::Yes {
+    let expectation = if shared.monitoring.is_monitored() {
         Expectation::Sentinels
+    } else if protects == ProtectData::Yes {
+        Expectation::Replicas
     } else if may_have_lost_directory {
         Expectation::Unknown
     } else {
@@ -135,6 +139,9 @@ fn update<T>(cx: &mut impl Context, input: impl FnOnce(&mut Restart) -> T) -> Op
 pub(super) fn write_info(shared: &LinksShared, now_ms: u64, text: &mut String) {
     if let Some(replid) = shared.monitoring.restart_replid {
         fields!(text, "restart_replid": replid.to_string());
+    }
+    if let Some(tag) = shared.monitoring.group_tag() {
+        fields!(text, "sentinel_group": tag);
     }
     let Some(restart) = lock(&shared.restart).clone() else { return };
     fields!(text, "restart_status": restart.status(now_ms).word());

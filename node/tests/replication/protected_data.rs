@@ -41,6 +41,17 @@ fn a_replica_keeps_its_data_until_replicaof_is_repeated() {
 }
 
 #[test]
+fn replicaof_consents_before_the_sync_is_offered() {
+    let (mut primary, replica) = protected_pair(OURS.start());
+    kill(&mut primary);
+    wait_for_link_down(&replica);
+    run_all(&mut replica.connect(), &[&format!("REPLICAOF 127.0.0.1 {}", primary.port())]);
+    primary.start_again();
+    wait_for_link(&replica);
+    assert_eq!(replica.connect().run("EXISTS key"), Reply::Integer(0));
+}
+
+#[test]
 fn a_replica_that_refuses_can_take_over() {
     let (mut primary, mut replica) = protected_pair(OURS.start());
     restart(&mut primary, &replica);

@@ -11,7 +11,7 @@ use crate::common::replication::{
     Server, Stopped, config_set, follow, number, replica_of, wait_for_link, wait_until_caught_up,
 };
 use crate::common::sentinel::{
-    Settings, ask, primary_port, wait_for_switch, wait_until_follows, wait_until_met,
+    GROUP, Settings, ask, primary_port, wait_for_switch, wait_until_follows, wait_until_met,
     wait_until_writable, watch,
 };
 use crate::common::{Client, Node, Reply, Start, eventually};
@@ -53,6 +53,13 @@ impl Group {
 
     fn sentinels(&self) -> Vec<&Node> {
         self.sentinels.iter().collect()
+    }
+
+    fn stop_sentinels(&mut self) {
+        for sentinel in &mut self.sentinels {
+            assert_eq!(sentinel.connect().run("SENTINEL FLUSHCONFIG"), Reply::ok());
+            kill(sentinel);
+        }
     }
 
     fn write(&self, line: &str) {
@@ -150,6 +157,77 @@ fn a_primary_whose_aof_has_more_than_its_replica_stays_the_primary() {
     wait_until_writable(&group.primary);
     assert_eq!(group.replicas[0].connect().run("GET new"), Reply::bulk("value"));
     assert!(group.sentinels.iter().all(|sentinel| primary_port(sentinel) == group.primary.port()));
+}
+
+/// Regression: hellos advance the replica's offset, although it has no more data.
+#[test]
+fn an_idle_primary_with_an_aof_stays_the_primary() {
+    let mut group =
+        Group::start(OURS.start().option("--appendonly", "yes"), &[OURS], OURS, NEVER_DOWN_MS);
+    let offset = || number(&group.replicas[0], "master_repl_offset");
+    let written = offset();
+    eventually("a hello arrives", || (offset() > written).then_some(()));
+    let stopped: Vec<_> = group.sentinels.iter().map(Stopped::stop).collect();
+    config_set(&group.primary, "repl-ping-replica-period", "3600");
+    eventually("the AOF has the offset", || {
+        let line = format!("#REPLOFFSET:{}\r\n", number(&group.primary, "master_repl_offset"));
+        let has_line = |path| fs::read(path).unwrap().ends_with(line.as_bytes());
+        files(&aof_directory(&group.primary)).into_iter().any(has_line).then_some(())
+    });
+    kill(&mut group.primary);
+    drop(stopped);
+    group.primary.start_again();
+    wait_until_writable(&group.primary);
+    assert_eq!(group.primary.info("restart_status"), "ok");
+}
+
+/// Regression: sentinels that start after the primary have not seen its restart.
+#[test]
+fn a_primary_that_restarts_while_its_sentinels_are_down_is_replaced() {
+    for keeps_marker in [true, false] {
+        let mut group = Group::start(OURS.start(), &[OURS], OURS, NEVER_DOWN_MS);
+        group.stop_sentinels();
+        kill(&mut group.primary);
+        if !keeps_marker {
+            fs::remove_file(marker(&group.primary)).unwrap();
+        }
+        group.primary.start_again();
+        if keeps_marker {
+            wait_for_info(&group.primary, "restart_status", "outranked");
+        } else {
+            assert!(group.replicas[0].wait_for_log("its full sync is refused"));
+        }
+        group.sentinels.iter_mut().for_each(Node::start_again);
+        assert_has_old(group.successor());
+    }
+}
+
+/// Regression: after a vote, a sentinel starts no failover for twice the `failover-timeout`.
+#[test]
+fn an_earlier_failover_attempt_does_not_outlast_the_protection() {
+    let mut group = Group::start(OURS.start(), &[OURS], OURS, NEVER_DOWN_MS);
+    let port = group.primary.port();
+    let vote = format!("SENTINEL is-master-down-by-addr 127.0.0.1 {port} 1 {}", "a".repeat(40));
+    for sentinel in &group.sentinels {
+        let patience = format!("SENTINEL SET {GROUP} failover-timeout {NEVER_DOWN_MS}");
+        run_all(&mut sentinel.connect(), &[&patience, &vote]);
+    }
+    group.check_restart(|_| {});
+}
+
+/// Regression: restarted sentinels have forgotten the replication IDs from before two failovers.
+#[test]
+fn a_former_primary_with_a_forgotten_history_is_not_a_stranger() {
+    let mut group = Group::start(OURS.start().option("--appendonly", "yes"), &[OURS], OURS, 4000);
+    kill(&mut group.primary);
+    wait_for_switch(&group.sentinels(), group.primary.port());
+    group.stop_sentinels();
+    // Each further promotion replaces one of the two IDs.
+    let detour = format!("REPLICAOF 127.0.0.1 {}", group.primary.port());
+    run_all(&mut group.replicas[0].connect(), &[&detour, "REPLICAOF NO ONE"]);
+    group.sentinels.iter_mut().for_each(Node::start_again);
+    group.primary.start_again();
+    group.successor();
 }
 
 #[test]

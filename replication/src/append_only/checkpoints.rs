@@ -9,7 +9,8 @@
 //! appends [`TRUNCATED`].
 //!
 //! An asynchronous primary under Sentinel records only its offset, as `#REPLOFFSET:n`. After a crash,
-//! that shows whether a replica has more data.
+//! that shows whether a replica has more data. Pings and hellos advance the offset too, so an idle
+//! primary keeps writing it.
 
 use std::fmt::Write;
 

@@ -20,6 +20,9 @@ pub enum Expectation {
     NoSentinels,
     /// It has no files that could tell.
     Unknown,
+    /// Its configuration asks for the comparison, with or without sentinels.
+    Replicas,
+    /// Sentinels monitor it, although they may be down now.
     Sentinels,
 }
 
@@ -54,7 +57,6 @@ pub struct Restart {
     /// The replication offset of the loaded data. `None` for an AOF that does not record it.
     offset: Option<u64>,
     expectation: Expectation,
-    has_heard_hello: bool,
     has_replica_ahead: bool,
 }
 
@@ -65,14 +67,7 @@ impl Restart {
         patience_ms: u64,
         now_ms: u64,
     ) -> Restart {
-        Restart {
-            loaded_ms: now_ms,
-            patience_ms,
-            offset,
-            expectation,
-            has_heard_hello: false,
-            has_replica_ahead: false,
-        }
+        Restart { loaded_ms: now_ms, patience_ms, offset, expectation, has_replica_ahead: false }
     }
 
     pub fn offset(&self) -> Option<u64> {
@@ -81,14 +76,13 @@ impl Restart {
 
     /// Handles a sentinel's hello. `has_synced_replica` says whether one follows this node already.
     pub fn handle_hello(&mut self, has_synced_replica: bool, now_ms: u64) {
-        if self.has_heard_hello || !self.is_comparing(now_ms) {
+        if !self.is_comparing(now_ms) {
             return;
         }
         // The replica that was ahead may have been served, and there would be nothing left to save.
-        if self.expectation != Expectation::Sentinels && has_synced_replica {
+        if !self.holds_syncs() && has_synced_replica {
             self.has_replica_ahead = false;
         }
-        self.has_heard_hello = true;
         self.expectation = Expectation::Sentinels;
     }
 
@@ -103,13 +97,13 @@ impl Restart {
             return true;
         }
         self.has_replica_ahead = true;
-        self.expectation != Expectation::Sentinels
+        !self.holds_syncs()
     }
 
     pub fn status(&self, now_ms: u64) -> RestartStatus {
         // Without a sentinel, nothing would replace this node.
         if self.has_replica_ahead
-            && self.has_heard_hello
+            && self.expectation == Expectation::Sentinels
             && now_ms < self.loaded_ms + self.patience_ms
         {
             return RestartStatus::Outranked;
@@ -117,9 +111,13 @@ impl Restart {
         let until_ms = match self.expectation {
             Expectation::NoSentinels => 0,
             Expectation::Unknown => self.loaded_ms + FIRST_HELLO_MS,
-            Expectation::Sentinels => self.loaded_ms + RECONNECT_MS,
+            Expectation::Replicas | Expectation::Sentinels => self.loaded_ms + RECONNECT_MS,
         };
         if now_ms < until_ms { RestartStatus::Waiting { until_ms } } else { RestartStatus::Serving }
+    }
+
+    fn holds_syncs(&self) -> bool {
+        matches!(self.expectation, Expectation::Replicas | Expectation::Sentinels)
     }
 
     /// Later requests do not count, because they may come from a new replica with unrelated data.
@@ -160,14 +158,15 @@ mod tests {
     fn a_replica_with_more_data_outranks_the_primary_for_a_bounded_time() {
         let mut restart = restart(Expectation::Sentinels);
         assert!(!asks(&mut restart, 101, 1100));
+        assert_eq!(restart.status(1100), Outranked);
         restart.handle_hello(true, 1200);
         assert_eq!(restart.status(60_999), Outranked);
         assert_eq!(restart.status(61_000), Serving);
     }
 
     #[test]
-    fn a_primary_whose_sentinels_are_gone_only_waits() {
-        let mut restart = restart(Expectation::Sentinels);
+    fn a_protected_primary_without_sentinels_only_waits() {
+        let mut restart = restart(Expectation::Replicas);
         assert!(!asks(&mut restart, 101, 1100));
         restart.handle_hello(false, 4000);
         assert_eq!(restart.status(4000), Serving);

@@ -261,7 +261,11 @@ impl Follower {
 
     /// Handles a REPLICAOF that names the current primary. If a command has failed, the operator
     /// may have removed the cause, so a full sync follows without a pause. Returns whether it does.
+    /// While the link is down, the command also consents to the next sync.
     pub fn handle_repeated_request(&mut self, now_ms: u64) -> bool {
+        if !self.is_up() {
+            self.guard = SyncGuard::Open;
+        }
         // A tool that keeps repeating REPLICAOF must not disturb a sync.
         if !self.is_following || !self.forced_resync.is_stuck() || self.sync.is_some() {
             return false;

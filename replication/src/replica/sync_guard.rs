@@ -2,6 +2,7 @@
 //!
 //! When its primary offers a full sync of another history, the replica declines, and asks for the
 //! primary's INFO. It accepts the next offer of that history unless the primary lacks data. A
+//! refusal stands, because the primary's offset says nothing once it has taken new writes. A
 //! REPLICAOF counts as consent to the next sync, whatever it discards.
 
 use crate::identity::Replid;
@@ -31,6 +32,7 @@ pub(super) enum SyncGuard {
     Declined {
         offer: SyncOffer,
         since_ms: u64,
+        has_lacked_data: bool,
     },
     Accepted(Replid),
 }
@@ -43,15 +45,16 @@ impl SyncGuard {
         protection: Protection,
         now_ms: u64,
     ) -> bool {
-        let since_ms = match *self {
+        match self {
             _ if protection == Protection::Off => return true,
             SyncGuard::Open => return true,
-            SyncGuard::Accepted(replid) if replid == offer.replid => return true,
+            SyncGuard::Accepted(replid) if *replid == offer.replid => return true,
             // A primary that keeps restarting does not extend the bound.
-            SyncGuard::Declined { since_ms, .. } => since_ms,
-            SyncGuard::Armed | SyncGuard::Accepted(_) => now_ms,
-        };
-        *self = SyncGuard::Declined { offer, since_ms };
+            SyncGuard::Declined { offer: declined, .. } => *declined = offer,
+            SyncGuard::Armed | SyncGuard::Accepted(_) => {
+                *self = SyncGuard::Declined { offer, since_ms: now_ms, has_lacked_data: false };
+            }
+        }
         false
     }
 
@@ -63,13 +66,14 @@ impl SyncGuard {
         protection: Protection,
         now_ms: u64,
     ) -> bool {
-        let SyncGuard::Declined { offer, since_ms } = *self else { return false };
+        let SyncGuard::Declined { offer, since_ms, has_lacked_data } = self else { return false };
+        *has_lacked_data |= lacks_data;
         let is_protected = match protection {
             Protection::Off => false,
-            Protection::Bounded(ms) => now_ms < since_ms + ms,
+            Protection::Bounded(ms) => now_ms < *since_ms + ms,
             Protection::UntilConsent => true,
         };
-        if lacks_data && is_protected {
+        if *has_lacked_data && is_protected {
             return false;
         }
         *self = SyncGuard::Accepted(offer.replid);
@@ -96,10 +100,19 @@ mod tests {
     fn only_the_compared_history_is_accepted() {
         let mut guard = SyncGuard::Armed;
         assert!(!guard.handle_offer(offer(1), UntilConsent, 0));
-        assert!(!guard.handle_comparison(true, UntilConsent, u64::MAX));
         assert!(guard.handle_comparison(false, UntilConsent, 0));
         assert!(guard.handle_offer(offer(1), UntilConsent, 0));
         assert!(!guard.handle_offer(offer(2), UntilConsent, 0));
+    }
+
+    /// Regression: after enough new writes and a second restart, the primary seemed to be ahead.
+    #[test]
+    fn a_refusal_outlasts_further_restarts() {
+        let mut guard = SyncGuard::Armed;
+        assert!(!guard.handle_offer(offer(1), UntilConsent, 0));
+        assert!(!guard.handle_comparison(true, UntilConsent, 0));
+        assert!(!guard.handle_offer(offer(2), UntilConsent, 0));
+        assert!(!guard.handle_comparison(false, UntilConsent, u64::MAX));
     }
 
     #[test]

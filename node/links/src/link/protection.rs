@@ -48,11 +48,13 @@ pub(super) fn compare(cx: &mut impl Context, info: Option<&Info>) {
     const REFUSAL: &str = "The primary has restarted with less data than this replica has, so its \
         full sync is refused. Promote a replica, or repeat REPLICAOF to discard this replica's data";
     let Some(offer) = cx.replication().shared.follower().declined_offer() else { return };
+    let protection = protection(cx);
+    let yields = protection != Protection::UntilConsent;
     let lacks_data = match info {
+        Some(info) if yields && info.has_overtaken(cx.history().log.end()) => false,
         Some(info) => lacks_data(cx, info),
         None => offer.offset < cx.history().log.end(),
     };
-    let protection = protection(cx);
     let is_accepted = update_follower(cx, |follower, now_ms| {
         follower.handle_comparison(lacks_data.then_some(REFUSAL), protection, now_ms)
     });

@@ -115,7 +115,7 @@ impl IncrementWriter {
             self.read(log, substitutes, end, now_s);
             if let Some(checkpoint) = checkpoint
                 && self.offset() >= end
-                && self.needs(checkpoint)
+                && self.last_checkpoint.as_ref() != Some(checkpoint)
             {
                 let previous = self.last_checkpoint.replace(checkpoint.clone());
                 self.add(checkpoint.lines(previous.as_ref()).into_bytes());
@@ -133,13 +133,6 @@ impl IncrementWriter {
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    fn needs(&self, checkpoint: &Checkpoint) -> bool {
-        let Some(last) = &self.last_checkpoint else { return true };
-        // Hellos advance the offset of an idle primary, which should not keep its disk busy.
-        let has_new_commands = !self.is_whole;
-        last != checkpoint && (checkpoint.summary.is_some() || has_new_commands)
     }
 
     /// Whether too little disk space is preallocated. That lasts until [`Self::add_room`] succeeds.
