@@ -222,6 +222,25 @@ fn hung_disk_marks_no_process_down() {
     assert_eq!(world.epoch(), 0);
 }
 
+/// Regression: the best replica was not waited for if its last INFO was older than five seconds.
+#[test]
+fn a_lagging_replica_that_answers_first_is_not_promoted() {
+    for seed in 0..10 {
+        let mut world = formed(seed, Settings::default(), false);
+        world.run_ms(1000 * seed);
+        world.network.partitions.isolate(3, [4]);
+        world.run_ms(500);
+        world.kill(3);
+        assert!(world.nodes[2].offset > world.nodes[1].offset);
+        world.run_ms(DOWN_AFTER_MS - 200);
+        world.stop(5);
+        world.run_ms(400);
+        world.resume(5);
+        world.run_until("the primary is replaced", |world| world.is_replaced(3));
+        assert_eq!(world.primary_at(0), 5, "seed {seed}");
+    }
+}
+
 #[test]
 fn replica_that_returns_late_is_promoted() {
     let mut world = quiet(Settings::default());
