@@ -1,19 +1,19 @@
 //! A simulation of a whole data node: real workers in one thread, with a simulated driver and
 //! clock.
 //!
-//! A seed picks a combination of features ([`scenario`]), the clients' commands ([`workload`]), and
-//! the order in which workers and clients run ([`node`]). After the run:
+//! A seed picks a combination of features (`scenario`), the clients' commands (`workload`), and
+//! the order in which workers and clients run (`node`). After the run:
 //!
-//! - The replication log is replayed on a sequential [`model`]. Each reply must fit a point of the
+//! - The replication log is replayed on a sequential `model`. Each reply must fit a point of the
 //!   log between its request and its reply, and each write must be logged exactly once
-//!   ([`history`]).
-//! - The final data, every snapshot and the AOF must equal the model at their points ([`stored`]).
+//!   (`history`).
+//! - The final data, every snapshot and the AOF must equal the model at their points (`stored`).
 //!   Each index must equal a scan of the data.
 //!
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
-//! command must finish. [`replica_set`] simulates several nodes with faults, [`restarts`] startup
-//! and shutdown, and [`overload`] queues that fill up. [`deployment`] has cluster mode and Sentinel.
-//! [`lockstep`] is not a test of behaviour, but the load of `make contention`.
+//! command must finish. `replica_set` simulates several nodes with faults, `restarts` startup
+//! and shutdown, and `overload` queues that fill up. `deployment` has cluster mode and Sentinel.
+//! `lockstep` is not a test of behaviour, but the load of `make contention`.
 //!
 //! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
 //! one.

@@ -77,7 +77,7 @@ fn lacks_data(cx: &impl Context, primary: &Info) -> bool {
     let down_since_ms = cx.replication().shared.follower().report().down_since_ms;
     let down_s = cx.now().mono_ms().saturating_sub(down_since_ms) / 1000;
     let has_restarted = primary.uptime_s.is_none_or(|uptime_s| uptime_s <= down_s + START_MARGIN_S);
-    let keys = cx.counters().iter().map(|worker| worker.keys.load(Relaxed) as u64).sum();
+    let keys = cx.counters().iter().map(|worker| worker.keys.load(Relaxed)).sum();
     // A replica in a chain has judged its own primary.
     primary.is_loading
         || has_restarted
