@@ -92,7 +92,9 @@ impl Primary {
             true => replica.role == Role::Replica,
             false => info.ids().any(|id| restart.replids.contains(id)),
         };
-        let has_more = primary.lacks_data(info.log_offset, info.keys)
+        // Hellos advance the offsets of an empty group too. An outranked primary cannot know that.
+        let has_more = (info.keys > 0 || primary.is_outranked)
+            && primary.lacks_data(info.log_offset, info.keys)
             && !primary.has_overtaken(info.log_offset);
         let is_candidate = replica.standing == Standing::Member
             && replica.down_ms.is_none()

@@ -235,6 +235,8 @@ class Runner:
         command = [*ISOLATE, "timeout", str(FILE_TIMEOUT_SECONDS), "tclsh"]
         command += [str(HERE / "overlay.tcl"), file, "--dont-clean"]
         command += ["--config", "workers", str(self.options.workers)]
+        if file.startswith("sentinel/"):
+            command += ["--config", "repl-protect-data", "no"]
         if file.startswith(("unit/", "integration/")):
             command += ["--no-latency", "--other-server-path", str(TOOLS / "valkey-server")]
             # Valkey's defaults. Tests of the replication stream expect UNLINK instead of DEL.
