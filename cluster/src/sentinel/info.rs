@@ -72,7 +72,7 @@ impl Info {
         for line in text.lines() {
             let Some((name, value)) = line.split_once(':') else { continue };
             let is_on = || value == "1";
-            // Zeros stand for no ID.
+            // An ID of all zeros means that there is none.
             let id = || value.contains(|digit| digit != '0').then(|| value.to_owned());
             match name {
                 "run_id" if is_plain(value) => info.run_id = Some(value.to_owned()),

@@ -27,8 +27,8 @@ pub struct Included {
 }
 
 impl Config {
-    /// Returns this configuration, in which whatever the included files have come to say as well
-    /// counts as included. `own_lines` are a sentinel's current lines. Does blocking I/O.
+    /// Returns a copy of this configuration, in which a value also counts as included if those files
+    /// have it now. `own_lines` are a sentinel's current lines. Does blocking I/O.
     pub(super) fn with_current_includes(&self, own_lines: &[Words]) -> Config {
         let mut config = self.clone();
         let (Some(file), Some(included)) = (&self.file, &mut config.included) else {

@@ -40,7 +40,7 @@ pub(super) struct Monitoring {
     pub(super) restart_replid: Option<Replid>,
     /// The [`group_tag`] of a recent hello, and when it was last heard.
     tag: Mutex<(String, u64)>,
-    /// What was last given to the file, or `None` for its removal.
+    /// The content last written to the file, or `None` if it was removed.
     stored: Mutex<Option<Marker>>,
     is_storing: AtomicBool,
 }

@@ -2,7 +2,7 @@
 //!
 //! When its primary offers a full sync of another history, the replica declines, and asks for the
 //! primary's INFO. It accepts the next offer of that history unless the primary lacks data. A
-//! refusal stands, because the primary's offset says nothing once it has taken new writes. A
+//! refusal is permanent, because offsets cannot be compared once the primary has new writes. A
 //! REPLICAOF counts as consent to the next sync, whatever it discards.
 
 use crate::identity::Replid;
@@ -11,7 +11,7 @@ use crate::identity::Replid;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protection {
     Off,
-    /// For so many milliseconds, in which the sentinels can promote a replica.
+    /// For this many milliseconds, during which the sentinels can promote a replica.
     Bounded(u64),
     UntilConsent,
 }
