@@ -65,11 +65,19 @@ pub(super) struct Replica {
     pub succeeded: Option<BTreeSet<String>>,
     /// Whether this node was the primary, and has not been a replica for long since.
     pub was_primary: bool,
+    /// When this sentinel last told the node to follow the primary, outside a failover.
+    pub corrected_ms: Option<u64>,
 }
 
 impl Replica {
     pub fn new(process: Process) -> Replica {
-        Replica { process, progress: ReconfProgress::None, succeeded: None, was_primary: false }
+        Replica {
+            process,
+            progress: ReconfProgress::None,
+            succeeded: None,
+            was_primary: false,
+            corrected_ms: None,
+        }
     }
 
     pub fn is_announced(&self) -> bool {

@@ -141,7 +141,8 @@ impl Primary {
         let wait_ms = own.periods.publish * 4;
         let now_ms = own.now_ms();
         let replica = &self.replicas[at];
-        if !self.looks_sane(own) {
+        // A primary that has just died may return without the data that this node has.
+        if !self.looks_sane(own) || !self.process.link.is_connected() {
             return;
         }
         let was_down = replica.process.down_ms.is_some();
@@ -190,6 +191,15 @@ impl Primary {
     }
 
     fn follow_primary(&mut self, own: &mut LocalSentinel, at: usize) -> bool {
+        /// An INFO follows each order, so a refused one would be repeated without a pause.
+        const REPEAT_MS: u64 = 200;
+        let replica = &mut self.replicas[at];
+        let is_recent = replica.corrected_ms.is_some_and(|ms| own.now_ms() < ms + REPEAT_MS);
+        let refuses = replica.process.role == Role::Primary && replica.process.info.is_loading;
+        if is_recent || refuses {
+            return false;
+        }
+        replica.corrected_ms = Some(own.now_ms());
         let address = self.process.address.clone();
         self.order_to_follow(own, at, &address)
     }

@@ -215,6 +215,22 @@ fn an_earlier_failover_attempt_does_not_outlast_the_protection() {
     group.check_restart(|_| {});
 }
 
+/// Regression: the sentinels repeated their REPLICAOF without a pause during the whole load.
+#[test]
+fn a_former_primary_is_converted_after_its_load() {
+    let start = OURS.start().option("--key-load-delay", "1000");
+    let mut group = Group::start(start, &[OURS], OURS, 4000);
+    run_all(&mut group.primary.connect(), &["DEBUG POPULATE 2000", "SAVE"]);
+    kill(&mut group.primary);
+    wait_for_switch(&group.sentinels(), group.primary.port());
+    group.primary.start_again();
+    group.successor();
+    for sentinel in &group.sentinels {
+        let log = sentinel.log();
+        assert!(log.matches("+convert-to-slave").count() < 10, "{log}");
+    }
+}
+
 /// Regression: restarted sentinels have forgotten the replication IDs from before two failovers.
 #[test]
 fn a_former_primary_with_a_forgotten_history_is_not_a_stranger() {
