@@ -75,6 +75,14 @@ pub enum Unblock {
     RoleChanged,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SendState {
+    Idle,
+    InFlight,
+    /// The role has held the send back, until its writes are durable.
+    Held,
+}
+
 /// A socket's session, buffers and counters.
 ///
 /// Rarely used parts are boxed, to keep a data node's connection within mimalloc's size class of
@@ -110,9 +118,7 @@ pub struct Connection<R: Peers> {
     is_mid_reply: bool,
     /// The number of bytes in the send in flight, or 0 if there is none.
     sending_bytes: usize,
-    is_sending: bool,
-    /// Whether the role has held that send back, until its writes are durable.
-    is_send_held: bool,
+    send: SendState,
     /// Whether the connection is scheduled for the output flush at the end of the event loop
     /// iteration.
     is_dirty: bool,
@@ -198,8 +204,7 @@ impl<R: Peers> Connection<R> {
             follows_task: false,
             is_mid_reply: false,
             sending_bytes: 0,
-            is_sending: false,
-            is_send_held: false,
+            send: SendState::Idle,
             is_dirty: false,
             is_closing: false,
             has_ended: false,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ringfort_resp::{INSERTED_BYTES_MIN, Insertions, Reply};
 
-use super::{Connection, Wait};
+use super::{Connection, SendState, Wait};
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{Peers, PendingReplies};
 use crate::connection::session::ReplyMode;
@@ -175,7 +175,7 @@ impl<R: Peers> Connection<R> {
 
     #[inline]
     pub fn is_sending(&self) -> bool {
-        self.is_sending
+        self.send != SendState::Idle
     }
 
     /// Whether the output may begin or end in the middle of a reply.
@@ -196,7 +196,7 @@ impl<R: Peers> Connection<R> {
     #[inline]
     pub(crate) fn begin_send(&mut self) -> (Vec<u8>, bool) {
         let output = std::mem::take(&mut self.output);
-        self.is_sending = true;
+        self.send = SendState::InFlight;
         self.sending_bytes = output.len() + self.inserted_bytes();
         self.sending_capacity = u32::try_from(output.capacity()).unwrap_or(u32::MAX);
         if let Some(invalidations) = &mut self.invalidations {
@@ -218,15 +218,14 @@ impl<R: Peers> Connection<R> {
 
     /// Records that the role has started a vectored send itself.
     pub fn begin_own_send(&mut self) {
-        self.is_sending = true;
+        self.send = SendState::InFlight;
     }
 
     /// Records that the send in flight has completed.
     #[inline]
     pub fn end_send(&mut self) {
         self.output_bytes += self.sending_bytes as u64;
-        self.is_sending = false;
-        self.is_send_held = false;
+        self.send = SendState::Idle;
         self.sending_bytes = 0;
         self.sending_capacity = 0;
         if let Some(invalidations) = &mut self.invalidations {
@@ -258,12 +257,12 @@ impl<R: Peers> Connection<R> {
     }
 
     pub(crate) fn note_send_held(&mut self) {
-        self.is_send_held = true;
+        self.send = SendState::Held;
     }
 
     /// Returns whether the client may have made a write that is not acknowledged yet.
     pub fn awaits_acknowledgement(&self) -> bool {
-        self.acknowledges_writes || self.is_send_held
+        self.acknowledges_writes || self.send == SendState::Held
     }
 
     /// Records that the client runs a command. If it `may_write`, a later WAIT must cover it. If it

@@ -52,7 +52,7 @@ impl<R: Peers> Connection<R> {
     /// Whether the connection waits for nothing, and all of its replies have been sent.
     pub(crate) fn is_idle(&self) -> bool {
         self.wait == Wait::None
-            && !(self.is_sending || self.is_dirty)
+            && !(self.is_sending() || self.is_dirty)
             && self.output.is_empty()
             && self.held_pushes.is_none()
             && self.pending_replies.count() == 0
