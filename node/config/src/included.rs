@@ -192,6 +192,17 @@ mod tests {
     }
 
     #[test]
+    fn a_rewrite_does_not_wait_for_an_included_pipe() {
+        let files = Files::new("INCLUDE\n", "masterauth secret\n");
+        let config = files.load();
+        let path = files.0.path().join("included.conf");
+        fs::remove_file(&path).unwrap();
+        rustix::fs::mkfifoat(rustix::fs::CWD, &path, rustix::fs::Mode::RUSR).unwrap();
+        config.rewrite().unwrap();
+        assert!(!files.main().contains("masterauth"));
+    }
+
+    #[test]
     fn an_overridden_password_is_reported() {
         let files = Files::new("INCLUDE\nrequirepass old\nhz 5\n", "requirepass new\nhz 6\n");
         let loaded = files.load_with(Loader::new());

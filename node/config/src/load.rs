@@ -94,6 +94,8 @@ pub struct Loader {
     included_directives: BTreeMap<&'static str, ConfigLine>,
     /// The configuration just after the last `include` line.
     after_includes: Option<Config>,
+    /// Whether the files have been read before. Opening a pipe again would wait forever.
+    is_rereading: bool,
 }
 
 impl Loader {
@@ -195,7 +197,7 @@ impl Loader {
     /// Returns what the files that `file` includes define now, unless one of them is invalid.
     pub(super) fn read_included(file: &Path, keyword: Option<&'static str>) -> Option<Included> {
         let own = keyword.map(|keyword| (keyword, Vec::new()));
-        let mut loader = Loader { own, ..Loader::new() };
+        let mut loader = Loader { own, is_rereading: true, ..Loader::new() };
         loader.read_main_file(file).ok()?;
         loader.take_included().ok()?
     }
@@ -258,7 +260,11 @@ impl Loader {
         place: Option<ConfigLine>,
         depth: usize,
     ) -> Result<usize, ConfigError> {
-        match read_file(&path) {
+        let text = match self.is_rereading && !path.is_file() {
+            true => Err(io::ErrorKind::NotSeekable.into()),
+            false => read_file(&path),
+        };
+        match text {
             Ok(text) => self.read_text(&text, &ConfigSource::File(path), 1, depth),
             Err(error) => Err(ConfigError::Unreadable { path, error, place }),
         }
