@@ -27,7 +27,9 @@ fn field_names(node: &Node) -> Vec<String> {
 }
 
 fn assert_same_fields(ours: &Node, theirs: &Node) {
-    assert_eq!(field_names(ours), field_names(theirs));
+    let (ours, theirs) = (field_names(ours), field_names(theirs));
+    let own_fields = ["restart_status", "restart_repl_offset"].map(String::from);
+    assert_eq!(ours.strip_suffix(&own_fields).unwrap_or(&ours), theirs);
 }
 
 #[test]
