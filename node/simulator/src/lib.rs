@@ -220,21 +220,29 @@ fn a_slow_replica_evicts_no_keys_after_its_snapshot() {
     run_in_child(Kind::Node, 77, false).unwrap();
 }
 
+/// Runs a seed twice, and compares the part of each line that `compared` returns.
+fn assert_same_run(kind: Kind, seed: u64, compared: fn(&str) -> Option<&str>) {
+    let traces = [(); 2].map(|()| run_in_child(kind, seed, true).unwrap());
+    let [first, second] = traces.each_ref().map(|trace| {
+        Vec::from_iter(trace.lines().filter_map(|line| Some((compared(line)?, line))))
+    });
+    let target = KINDS[kind as usize].1;
+    for ((part, line), (other_part, other_line)) in first.iter().zip(&second) {
+        assert!(part == other_part, "seed {seed} of {target}:\n{line}\n{other_line}");
+    }
+    assert_eq!(first.len(), second.len(), "seed {seed} of {target}");
+}
+
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
     // In the last three, evictions change if Lua's garbage counts against `maxmemory`.
     for seed in (0..env_number("SEEDS").map_or(12, |seeds| seeds.div_ceil(8))).chain([25, 26, 35]) {
-        let trace = || run_in_child(Kind::Node, seed, true).unwrap();
-        assert!(trace() == trace(), "seed {seed}");
+        assert_same_run(Kind::Node, seed, |line| Some(line));
         // The nodes' log lines have random IDs, so compare only the time of each line.
-        let times = |kind| -> Vec<String> {
-            let trace = run_in_child(kind, seed, true).unwrap();
-            trace.lines().filter_map(|line| Some(line.split_once(" host ")?.0.to_owned())).collect()
-        };
-        assert!(times(Kind::ReplicaSet) == times(Kind::ReplicaSet), "seed {seed} of a replica set");
-        assert!(
-            seed > 1 || times(Kind::Cluster) == times(Kind::Cluster),
-            "seed {seed} of a cluster"
-        );
+        let time: fn(&str) -> Option<&str> = |line| Some(line.split_once(" host ")?.0);
+        assert_same_run(Kind::ReplicaSet, seed, time);
+        if seed <= 1 {
+            assert_same_run(Kind::Cluster, seed, time);
+        }
     }
 }
