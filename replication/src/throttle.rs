@@ -58,6 +58,12 @@ impl Limits {
             log_leads_to: u64::MAX,
         }
     }
+
+    /// The limits after QUORUM FORCE. The guarantee resumes only once a replica has caught up, which
+    /// it would never do behind faster writers.
+    pub fn for_catching_up() -> Limits {
+        Limits { bytes_max: SHORT_QUEUE_BYTES, ..Limits::for_stream(0) }
+    }
 }
 
 /// What the primary has produced so far.

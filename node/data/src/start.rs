@@ -234,18 +234,18 @@ async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), Persistence
     update_restrictions(&*worker.borrow());
     let result =
         stored::load_at_start(&worker, async |data| restart::begin(&worker, data).await).await;
-    if result.is_err() {
-        worker.borrow().shared().server.shutting_down.store(true, Relaxed);
-        worker.borrow_mut().post_all(|worker| worker.server_mut().stop());
-    } else {
+    if let Ok(data) = result {
         report_slots_with_keys(&worker).await;
-        driver::loaded(&worker).await;
+        driver::loaded(&worker, data).await;
         follow_configured_primary(&worker).await;
         worker.borrow_mut().enforce_maxmemory();
         maxmemory_warnings::warn_at_startup(&worker).await;
+    } else {
+        worker.borrow().shared().server.shutting_down.store(true, Relaxed);
+        worker.borrow_mut().post_all(|worker| worker.server_mut().stop());
     }
     // The receiver is gone if the node is shutting down.
-    let _ = loaded.send(result);
+    let _ = loaded.send(result.map(drop));
 }
 
 /// Logs a hint to run `ringfort check` after a failed load.

@@ -9,9 +9,9 @@
 use ringfort_commands::table::Command;
 use ringfort_config::AppendFsync;
 use ringfort_net::Token;
-use ringfort_persistence::append_only::AofProgress;
+use ringfort_persistence::append_only::{AofProgress, wait_for_local_writes};
 use ringfort_replication::barrier::Until;
-use ringfort_server::Connection;
+use ringfort_server::{Connection, Server};
 
 use crate::ack::wake_ack_waiters;
 use crate::link::acknowledge_sync;
@@ -79,11 +79,17 @@ pub fn keep_output<C: Context>(
 ) -> Option<Vec<u8>> {
     let is_gated = cx.replication().gate.has_dependencies();
     let verdict = if is_gated { gate::decide(cx, connection, writes) } else { None };
-    if verdict.is_none() && (!writes || cx.persistence().aof().unstored_end().is_none()) {
+    let is_local = writes && needs_rewrite(cx, connection);
+    let is_unstored = writes && cx.persistence().aof().unstored_end().is_some();
+    if verdict.is_none() && !is_unstored && !is_local {
         return Some(bytes);
     }
     if let Some(insertions) = connection.take_sent_insertions() {
         insertions.copy_into(&mut bytes);
+    }
+    if verdict.is_none() && is_local {
+        send_after_rewrite(cx, connection.token(), bytes);
+        return None;
     }
     if let Some(Verdict::Fail { start, reason }) = verdict {
         bytes = gate::fail(cx, connection, bytes, start, reason);
@@ -101,6 +107,46 @@ pub fn keep_output<C: Context>(
         cx.persistence().aof().note_held();
     }
     None
+}
+
+/// Returns whether a write of this connection must be on disk before its reply, but is not in the log.
+#[inline]
+fn needs_rewrite<C: Context>(cx: &C, connection: &Connection<C>) -> bool {
+    cx.replication().gate.syncs_each_write()
+        && cx.history().is_replica()
+        && cx.history().has_local_writes()
+        && connection.kind().is_client()
+}
+
+/// Holds the reply to a write on a writable replica until a rewrite has stored it.
+#[cold]
+fn send_after_rewrite(cx: &mut impl Context, token: Token, bytes: Vec<u8>) {
+    let handle = cx.task_handle();
+    cx.spawn(async move {
+        let is_stored = wait_for_local_writes(&handle).await;
+        let cx = &mut *handle.borrow_mut();
+        match is_stored {
+            true => cx.server_mut().send_kept(token, bytes),
+            false => send_failure(cx.server_mut(), token, bytes, "the rewrite has failed"),
+        }
+    });
+}
+
+/// Replaces a client's held output with an error, and closes its connection.
+fn send_failure<C: Context>(server: &mut Server<C>, token: Token, mut bytes: Vec<u8>, cause: &str) {
+    // Output to the primary remains valid, so only clients get the error.
+    if let Some(index) = server.index_of(token)
+        && let Some(connection) = server.connection(index)
+        && connection.kind().is_client()
+    {
+        let text = format!(
+            "-MISCONF Errors writing to the AOF file: {cause}. Commands without a reply may have taken effect\r\n"
+        );
+        bytes = text.into_bytes();
+        connection.discard_output();
+        connection.close_after_reply();
+    }
+    server.send_kept(token, bytes);
 }
 
 /// Stores the new part of the log, and sends the output that may leave. Runs before each flush.
@@ -184,21 +230,8 @@ fn release_written(cx: &mut impl Context) {
     release_written_to(cx, stored);
     let Some(failure) = failure else { return };
     let (Replication { barrier, .. }, server) = cx.replication_and_server();
-    barrier.release_written(u64::MAX, |HeldOutput { token, mut bytes, .. }| {
-        // Output to the primary remains valid, so only clients get the error.
-        if let Some(index) = server.index_of(token)
-            && let Some(connection) = server.connection(index)
-            && connection.kind().is_client()
-        {
-            let text = format!(
-                "-MISCONF Errors writing to the AOF file: {failure}. Commands without a reply may have taken effect\r\n"
-            );
-            bytes = text.into_bytes();
-            connection.discard_output();
-            connection.close_after_reply();
-        }
-        server.send_kept(token, bytes);
-    });
+    barrier
+        .release_written(u64::MAX, |held| send_failure(server, held.token, held.bytes, &failure));
 }
 
 /// Fails the output that is uncommitted and whose deadline is at most `now_ms`.

@@ -52,7 +52,7 @@ fn describe_start(cx: &impl Context, data: StartupData) -> Option<Restart> {
         // A power failure has taken the offsets that a monitored node writes.
         StartupData::Aof { offset: None } if shared.monitoring.is_monitored() => Some(0),
         StartupData::Aof { offset } => offset,
-        StartupData::Nothing | StartupData::Snapshot => Some(0),
+        StartupData::Nothing | StartupData::Snapshot { .. } => Some(0),
     };
     let may_have_lost_directory = cx.config().file.is_some() && data == StartupData::Nothing;
     let expectation = if shared.monitoring.is_monitored() {

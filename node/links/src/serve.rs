@@ -11,6 +11,7 @@ use ringfort_net::clock::monotonic_us;
 use ringfort_persistence::snapshot::sinks::{sink_failed, sink_sent};
 use ringfort_persistence::{ReplicaAddress, snapshot};
 use ringfort_replication::primary::{Activity, FeedAction, ReplicaStage, TimerAction};
+use ringfort_replication::synchronous::Status;
 use ringfort_replication::throttle::Limits;
 use ringfort_resp::log_text;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, lock};
@@ -186,10 +187,8 @@ fn replica_connections(cx: &impl Context) -> Vec<ConnectionId> {
 pub fn watch_replicas(cx: &mut impl Context) {
     let now_ms = cx.now().mono_ms();
     let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
-    let is_throttling = cx.config().valkey.repl_throttling_enabled;
-    let limits =
-        if is_throttling { cx.server().settings().output_replica.lowest_bytes() } else { None };
-    update_may_throttle(cx, is_throttling);
+    let limits = stream_limits(cx);
+    update_may_throttle(cx, limits.is_some());
     older_replicas::update(cx);
     older_replicas::warn_of_inexact_streams(cx);
     for index in replica_connections(cx) {
@@ -199,8 +198,7 @@ pub fn watch_replicas(cx: &mut impl Context) {
         let Some(session) = connection.kind_mut().replica_mut() else { continue };
         let Some(replica) = session.shared.clone() else { continue };
         if session.transfer.is_none() {
-            let limits =
-                if session.feed().sends_log() { limits.map(Limits::for_stream) } else { None };
+            let limits = if session.feed().sends_log() { limits } else { None };
             lock(&replica.throttle).set_limits(limits);
         }
         let stalled_since_ms =
@@ -228,6 +226,17 @@ pub fn watch_replicas(cx: &mut impl Context) {
         // This also checks the replica's output buffer limit.
         cx.server_mut().list_dirty(index);
     }
+}
+
+/// Returns how far a replica may lag before writes wait for it, if they do.
+fn stream_limits(cx: &impl Context) -> Option<Limits> {
+    if cx.replication().shared.synchronous.machine().status() == Status::Forced {
+        return Some(Limits::for_catching_up());
+    }
+    if !cx.config().valkey.repl_throttling_enabled {
+        return None;
+    }
+    cx.server().settings().output_replica.lowest_bytes().map(Limits::for_stream)
 }
 
 /// Records whether any replica may delay writes. An interleaved sync may do so even if

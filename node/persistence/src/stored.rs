@@ -9,6 +9,7 @@ use ringfort_apply::history::{log_own_writes, resume_replication_at};
 use ringfort_config::disk;
 use ringfort_engine::locks::lock_all;
 use ringfort_process::temporary_files;
+use ringfort_replication::synchronous::Term;
 use ringfort_resp::error::Error;
 use ringfort_resp::log_text;
 use ringfort_server::Handle;
@@ -90,7 +91,10 @@ async fn reload_frozen<C: Context>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartupData {
     Nothing,
-    Snapshot,
+    /// `log_term` is the term of a synchronous member's data.
+    Snapshot {
+        log_term: Option<Term>,
+    },
     /// `offset` is the last replication offset that the AOF records for a primary under Sentinel.
     Aof {
         offset: Option<u64>,
@@ -102,7 +106,7 @@ pub enum StartupData {
 pub async fn load_at_start(
     cx: &Handle<impl Context>,
     before_serving: impl AsyncFnOnce(StartupData),
-) -> Result<(), PersistenceError> {
+) -> Result<StartupData, PersistenceError> {
     let shared = Arc::clone(&cx.borrow().persistence().shared);
     // The cluster may make this node a replica meanwhile; its full sync has to wait for this load.
     let load_guard = try_begin_load(&*cx.borrow()).ok_or(PersistenceError::OtherLoad)?;
@@ -110,7 +114,7 @@ pub async fn load_at_start(
     before_serving(data).await;
     shared.set_loading_mode(None);
     shared.loading.has_started.store(true, Relaxed);
-    Ok(())
+    Ok(data)
 }
 
 async fn load_files(
@@ -196,5 +200,5 @@ pub async fn load_snapshot(
         "Loaded the RDB file in {:.3} seconds",
         started.elapsed().as_secs_f64()
     );
-    Ok(StartupData::Snapshot)
+    Ok(StartupData::Snapshot { log_term: position.log_summary.map(|summary| summary.log_term) })
 }

@@ -171,6 +171,23 @@ fn a_writable_replica_stores_its_own_writes_in_the_background() {
     assert_eq!(replica.connect().run("GET local").text(), "value");
 }
 
+/// Regression: with `appendfsync always`, a write that a writable replica has acknowledged survives
+/// its crash.
+#[test]
+fn a_writable_replica_stores_its_own_write_before_the_reply() {
+    for line in ["SET local value", "EVAL \"redis.call('SET','local','value')\" 0"] {
+        let primary = Server::Ours(1).node();
+        let mut replica = writable_replica(&primary, 4);
+        config_set(&replica, "appendfsync", "always");
+        config_set(&replica, "auto-aof-rewrite-percentage", "0");
+        run_all(&mut replica.connect(), &[line]);
+        replica.signal(libc::SIGKILL);
+        replica.wait();
+        replica.start_again();
+        assert_eq!(replica.connect().run("GET local").text(), "value");
+    }
+}
+
 #[test]
 fn a_writable_replica_warns_that_a_crash_can_lose_its_own_writes() {
     let primary = Server::Ours(1).node();

@@ -11,7 +11,7 @@ use crate::common::append_only::{
 };
 use crate::common::check::CheckDirectory;
 use crate::common::replication::{assert_same_data, config_set, offset, promote};
-use crate::common::{Node, Start};
+use crate::common::{Node, Start, eventually};
 
 fn with_aof(appendfsync: &str, more: fn(Start) -> Start) -> [Node; 3] {
     let start = |workers| member(workers).option("--appendonly", "yes");
@@ -85,6 +85,26 @@ fn lose_primary_ahead_of_second([mut primary, mut lagging, mut current]: [Node; 
     lagging.wait();
     [&mut lagging, &mut current].into_iter().for_each(Node::start_again);
     [lagging, current]
+}
+
+/// Regression: a member without an AOF reports the term of its snapshot, not that of the data which
+/// it has lost.
+#[test]
+fn members_that_restart_without_an_aof_show_the_term_of_their_data() {
+    let [mut old, mut unsaved, mut saved] = shard_of([4, 4, 1].map(member));
+    let first_term = field(&saved, "quorum_log_term");
+    run_all(&mut saved.connect(), &["SAVE"]);
+    kill(&mut old);
+    promote(&unsaved);
+    follow_as_member(&saved, &unsaved);
+    eventually("the replica is in the next term", || {
+        (field(&saved, "quorum_log_term") != first_term).then_some(())
+    });
+    [&mut unsaved, &mut saved].into_iter().for_each(kill);
+    fs::remove_file(unsaved.directory().join("dump.rdb")).ok();
+    [&mut unsaved, &mut saved].into_iter().for_each(Node::start_again);
+    wait_for_field(&saved, "quorum_log_term", &first_term);
+    wait_for_field(&unsaved, "quorum_log_term", "0");
 }
 
 /// Regression: both reported offset 0, so the operator could not tell which one to force.

@@ -14,6 +14,7 @@ use crate::common::replication::{Server, promote, wait_until_caught_up};
 use crate::common::sentinel::{
     GROUP, Settings, ask, primary_port, wait_for_switch, wait_until_met, watch,
 };
+use crate::common::throttled_relay::ThrottledRelay;
 use crate::common::{Node, Reply, eventually, field_in};
 
 fn watched(kind: Server, lines: &str) -> ([Node; 3], Node) {
@@ -133,6 +134,26 @@ fn members_that_return_empty_at_new_addresses_one_after_the_other_keep_a_quorum(
     kill(&mut old);
     promote(&new);
     assert_keys(&new, "kept");
+}
+
+/// Regression: the guarantee resumes after QUORUM FORCE, even if clients write faster than the link.
+#[test]
+fn writers_wait_for_a_lagging_replica_after_quorum_force() {
+    let primary = member(4).option("--quorum-allow-new-shard", "no").node();
+    wait_for_reason(&primary, "quorum-allow-new-shard is off");
+    let mut client = primary.connect();
+    run_all(&mut client, &["QUORUM FORCE"]);
+    let relay = ThrottledRelay::to(primary.port(), u64::MAX);
+    relay.limit_rate(8 << 20);
+    let value = "x".repeat(1 << 20);
+    let batch = vec![vec!["SET", "key", &value]; 4];
+    let _replica = following(member(1), relay.port());
+    eventually("the guarantee resumes", || {
+        client.pipeline(&batch);
+        (field(&primary, "quorum_status") == "ok").then_some(())
+    });
+    assert_eq!(field(&primary, "connected_slaves"), "1");
+    assert_eq!(primary.info("sync_full"), "1");
 }
 
 #[test]

@@ -63,6 +63,12 @@ pub struct Rewrites {
     local_write_ms: Option<u64>,
     /// The running rewrite stores local writes.
     has_local_writes: bool,
+    /// The numbers of the last rewrite that has started, that a reply waits for, that has been
+    /// written, and that has failed.
+    started: u64,
+    awaited: u64,
+    written: u64,
+    failed: u64,
 }
 
 impl Rewrites {
@@ -91,7 +97,9 @@ impl Rewrites {
             None
         } else if is_scheduled || is_unusable {
             Some(RewriteReason::Needed)
-        } else if limit.percent > 0 && self.are_local_writes_due(now_ms) {
+        } else if self.awaited > self.written.max(self.failed)
+            || limit.percent > 0 && self.are_local_writes_due(now_ms)
+        {
             Some(RewriteReason::LocalWrites)
         } else {
             let has_grown = bytes > limit.bytes_min && (1..=percent).contains(&limit.percent);
@@ -109,9 +117,21 @@ impl Rewrites {
         self.local_write_ms.get_or_insert(now_ms);
     }
 
+    /// Makes a rewrite due that stores all writes so far, and returns its number.
+    pub fn await_next(&mut self) -> u64 {
+        self.awaited = self.started + 1;
+        self.awaited
+    }
+
+    /// Returns whether rewrite `number` or a later one has been written, once that is decided.
+    pub fn is_written(&self, number: u64) -> Option<bool> {
+        (self.written.max(self.failed) >= number).then_some(self.written >= number)
+    }
+
     /// Handles a node that has no AOF, or no local writes any more.
     pub fn forget_local_writes(&mut self) {
         self.local_write_ms = None;
+        self.awaited = 0;
     }
 
     /// Returns whether a failed fsync may cause a rewrite now. A disk may accept each base, and
@@ -125,6 +145,7 @@ impl Rewrites {
         self.report.since_ms = Some(now_ms);
         self.report.is_scheduled = false;
         self.report.rewrites += 1;
+        self.started += 1;
         self.has_local_writes = self.local_write_ms.take().is_some();
     }
 
@@ -139,10 +160,12 @@ impl Rewrites {
         match outcome {
             RewriteOutcome::Written { bytes } => {
                 self.handle_base(bytes);
+                self.written = self.started;
                 self.repair_at_ms = now_ms + RETRY_MS;
             }
             RewriteOutcome::Cancelled => {}
             RewriteOutcome::Failed { has_snapshot_point } => {
+                self.failed = self.started;
                 report.failures_in_a_row += 1;
                 // A rewrite that fails after its snapshot point has cost a snapshot and left an
                 // extra incremental file. Only such a failure lengthens the pause.
@@ -181,6 +204,28 @@ mod tests {
         let growth = RewriteReason::Growth { percent: 100 };
         assert_eq!(rewrites.due(false, 4000, LIMIT, 0), Some(growth));
         assert_eq!(rewrites.due(false, 4000, GrowthLimit { percent: 0, ..LIMIT }, 0), None);
+    }
+
+    #[test]
+    fn a_reply_waits_for_a_rewrite_that_starts_after_its_write() {
+        let never = GrowthLimit { bytes_min: 0, percent: 0 };
+        let mut rewrites = Rewrites::default();
+        rewrites.handle_started(0);
+        let number = rewrites.await_next();
+        for outcome in [RewriteOutcome::Written { bytes: 1 }, RewriteOutcome::Cancelled] {
+            rewrites.handle_ended(outcome, 0);
+            assert_eq!(rewrites.is_written(number), None);
+            assert_eq!(rewrites.due(false, 1, never, 0), Some(RewriteReason::LocalWrites));
+            rewrites.handle_started(0);
+        }
+        rewrites.handle_ended(RewriteOutcome::Written { bytes: 1 }, 0);
+        assert_eq!(rewrites.is_written(number), Some(true));
+        assert_eq!(rewrites.due(false, 1, never, 0), None);
+
+        let number = rewrites.await_next();
+        rewrites.handle_started(0);
+        rewrites.handle_ended(RewriteOutcome::Failed { has_snapshot_point: true }, 0);
+        assert_eq!(rewrites.is_written(number), Some(false));
     }
 
     #[test]

@@ -10,7 +10,8 @@ use ringfort_config::AppendFsync;
 use ringfort_persistence::append_only;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_persistence::snapshot::begin_log;
-use ringfort_replication::synchronous::{Action, Facts, Machine, State};
+use ringfort_persistence::stored::StartupData;
+use ringfort_replication::synchronous::{Action, Facts, Machine, State, Term};
 use ringfort_server::Handle;
 use ringfort_server::holds::{Actions, Cause};
 use ringfort_server::tasks::{blocking_io, on_all_workers, on_worker, sleep_ms};
@@ -31,7 +32,7 @@ pub async fn step<T>(
 }
 
 /// Tells the machine that the stored data has been loaded.
-pub async fn loaded(cx: &Handle<impl Context>) {
+pub async fn loaded(cx: &Handle<impl Context>, data: StartupData) {
     let checkpoint =
         cx.borrow().replication().shared.persistence.aof().loaded_checkpoint().cloned();
     let was_truncated = cx.borrow().replication().shared.persistence.aof().was_truncated();
@@ -43,6 +44,11 @@ pub async fn loaded(cx: &Handle<impl Context>) {
             machine.handle_recovered(summary, facts);
         }
         machine.handle_loaded(facts);
+        match data {
+            StartupData::Nothing => machine.handle_term_of_data(Term::default()),
+            StartupData::Snapshot { log_term: Some(term) } => machine.handle_term_of_data(term),
+            StartupData::Snapshot { log_term: None } | StartupData::Aof { .. } => {}
+        }
     })
     .await
 }

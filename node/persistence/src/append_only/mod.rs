@@ -44,7 +44,7 @@ pub use maintenance::{
 };
 use output::IncrementWriter;
 pub use progress::AofProgress;
-pub use rewrite::begin_with;
+pub use rewrite::{begin_with, wait_for_local_writes};
 use ringfort_engine::Restrictions;
 use ringfort_replication::append_only::checkpoints::Checkpoint;
 use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
@@ -86,6 +86,11 @@ impl AppendOnly {
     /// workers start. A second call panics.
     pub fn set_checkpoint_source(&self, source: CheckpointSource) {
         assert!(self.checkpoints.set(source).is_ok(), "the AOF has one source of checkpoints");
+    }
+
+    /// Returns the node's current position, if its files are to record that.
+    pub(crate) fn checkpoint(&self) -> Option<Checkpoint> {
+        self.checkpoints.get()?()
     }
 
     /// Returns the last checkpoint of the AOF that startup loaded, if the log continues from there.

@@ -21,7 +21,8 @@ use ringfort_replication::log::Reader;
 use ringfort_replication::snapshot::Owner;
 use ringfort_resp::encode::write_command;
 use ringfort_resp::log_text;
-use ringfort_server::tasks::{blocking, blocking_io};
+use ringfort_server::conditions::{until, wake_all};
+use ringfort_server::tasks::{blocking, blocking_io, on_worker};
 use ringfort_server::{Handle, lock};
 
 use crate::append_only::directory::Temporary;
@@ -57,7 +58,7 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
         Some(appender) => may_repair && appender.needs_rewrite(),
         None => persistence.appendonly,
     };
-    if appender.is_none() || !cx.history().has_local_writes() {
+    if !persistence.appendonly || !cx.history().has_local_writes() {
         lock(&file.rewrites).forget_local_writes();
     } else if cx.history().take_new_local_write() {
         lock(&file.rewrites).handle_local_write(cx.now().mono_ms());
@@ -86,13 +87,28 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
     }
 }
 
-/// An operator who has chosen `appendfsync` would expect it to cover every acknowledged write.
+/// An operator would expect the AOF to treat these writes like all others.
 fn warn_of_local_writes() {
     ringfort_server::warning!(
-        "A client has written to this replica. Only a rewrite stores such writes in the AOF, so a \
-         crash before it loses them, whatever appendfsync is. With auto-aof-rewrite-percentage 0, \
-         run BGREWRITEAOF yourself. Send writes that must be durable to the primary"
+        "A client has written to this replica. Only a rewrite stores such writes in the AOF. With \
+         appendfsync always, each waits for one. Otherwise a crash before it loses them, and with \
+         auto-aof-rewrite-percentage 0 you must run BGREWRITEAOF yourself. Send writes that must be \
+         durable to the primary"
     );
+}
+
+/// Waits until the AOF has the writes that clients have made on this replica so far, or no longer
+/// needs them. Returns false if the rewrite has failed.
+pub async fn wait_for_local_writes<C: Context>(cx: &Handle<C>) -> bool {
+    let number = lock(&cx.borrow().persistence().shared.append_only.rewrites).await_next();
+    let outcome = move |cx: &C| {
+        let is_needed = cx.config().persistence.appendonly && cx.history().has_local_writes();
+        let rewrites = lock(&cx.persistence().shared.append_only.rewrites);
+        rewrites.is_written(number).or((!is_needed).then_some(true))
+    };
+    on_worker(cx, 0, rewrite_if_due).await;
+    until(cx, move |cx| outcome(cx).is_some()).await;
+    outcome(&cx.borrow()) == Some(true)
 }
 
 /// Restarts the AOF with the just-loaded RDB file of a full sync as its base. Call this on the
@@ -199,6 +215,7 @@ impl Rewrite {
         };
         rewrites.handle_ended(outcome, monotonic_us() / 1000);
         drop(rewrites);
+        wake_all(&mut *cx.borrow_mut());
         snapshot::release(cx);
         result.map(drop)
     }

@@ -177,7 +177,10 @@ fn snapshot_options_for_file<C: Context>(
         readers: usize::from(is_logged),
         keeps_imports: is_logged,
         omits: false,
-        log_end: |cx| (cx.history().log.end(), None),
+        log_end: |cx| match cx.persistence().shared.append_only.checkpoint() {
+            Some(checkpoint) => (checkpoint.offset, checkpoint.summary),
+            None => (cx.history().log.end(), None),
+        },
     }
 }
 

@@ -5,6 +5,7 @@ use super::{Machine, Role, Stage};
 use crate::synchronous::action::{Action, Facts};
 use crate::synchronous::message::LogSummary;
 use crate::synchronous::state::State;
+use crate::synchronous::term::Term;
 
 impl Machine {
     /// Handles an AOF that a tool has truncated, before [`Machine::handle_recovered`]. It may lack
@@ -58,6 +59,14 @@ impl Machine {
             self.heartbeats.grant(None, true, facts.now_ms);
         }
         self.tick(facts);
+    }
+
+    /// Handles the term of data that no AOF has provided, after [`Machine::handle_loaded`]. The stored
+    /// term may be later, and would mislead an operator who chooses a node for QUORUM FORCE.
+    pub fn handle_term_of_data(&mut self, term: Term) {
+        if !self.is_complete {
+            self.state.log_term = term;
+        }
     }
 
     /// Handles a shutdown whose data is saved, and can no longer change. Further inputs are
@@ -115,7 +124,7 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::synchronous::testing::{address, facts, membership, term};
-    use crate::synchronous::{MemberId, ShardId, Term};
+    use crate::synchronous::{MemberId, ShardId};
 
     /// Restarts a replica of shard 1 from an AOF whose last checkpoint has `shard` and `position`.
     fn restart(synced_from: Option<(Term, u64)>, shard: u64, position: (Term, u64)) -> Machine {
