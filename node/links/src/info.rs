@@ -93,6 +93,12 @@ pub fn write_section(cx: &impl Context, is_for_sentinel: bool, text: &mut String
             replica.ack.load(Relaxed),
         );
     }
+    for (number, (host, port)) in (replicas.len()..).zip(restart::successors(shared, now_ms)) {
+        let _ = write!(
+            text,
+            "slave{number}:ip={host},port={port},state=wait_bgsave,offset=0,lag=0\r\n"
+        );
+    }
     let identity = shared.history.identity().clone();
     let (replid2, second_offset) = match identity.replid2() {
         Some((replid2, offset)) => (replid2, offset as i64),

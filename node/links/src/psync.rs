@@ -94,10 +94,12 @@ pub fn psync<C: Context>(
     }
     cx.publish_propagated();
     let asked = if args.len() == 3 { Some(PsyncRequest::parse(args)?) } else { None };
-    if let Some(asked) = &asked {
-        restart::admit_psync(cx, asked)?;
-    }
+    let host = host_of(connection).to_owned();
     let Some(session) = connection.kind_mut().announced() else { return Ok(Flow::Next) };
+    if let Some(asked) = &asked {
+        let address = (session.announced_ip.clone().unwrap_or(host), session.port);
+        restart::admit_psync(cx, asked, address)?;
+    }
     // A snapshot that is followed by a stream (`redis-cli --replica`) must contain all keys, so
     // the filter applies only with `rdb-only`.
     if session.without_keys && session.rdb_only {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::sentinel::RESTART_PATIENCE_MS;
 use ringfort_config::ProtectData;
+use ringfort_persistence::snapshot::begin_log;
 use ringfort_persistence::stored::StartupData;
 use ringfort_replication::identity::PsyncRequest;
 use ringfort_replication::primary::{Expectation, Restart, RestartStatus};
@@ -22,11 +23,9 @@ pub const OUTRANKED: Error = Error::new(
     "READONLY This primary has restarted with less data than a replica, which is to take over.",
 );
 
-/// Whether Sentinel decides this node's role without any other protection. A cluster and a
-/// synchronous shard compare the data themselves.
-pub(super) fn is_standalone(cx: &impl Context) -> bool {
-    !cx.config().cluster.cluster_enabled
-        && cx.config().replication.min_sync_replicas == 0
+/// A synchronous shard compares its members' data itself.
+pub(super) fn is_asynchronous(cx: &impl Context) -> bool {
+    cx.config().replication.min_sync_replicas == 0
         && !cx.replication().shared.synchronous.is_member()
 }
 
@@ -38,12 +37,18 @@ pub async fn begin<C: Context>(cx: &Handle<C>, data: StartupData) {
     if let RestartStatus::Waiting { until_ms } = status {
         on_all_workers(cx, move |cx| holds::start(cx, Cause::Restart, until_ms)).await;
     }
+    // If the replicas return late, the offset shows how many new writes a takeover would discard.
+    if cx.borrow().replication().shared.monitoring.is_monitored() {
+        begin_log(cx).await;
+    }
 }
 
 fn describe_start(cx: &impl Context, data: StartupData) -> Option<Restart> {
     let shared = &cx.replication().shared;
     let protects = cx.config().replication.repl_protect_data;
-    if shared.history.is_replica() || !is_standalone(cx) || protects == ProtectData::No {
+    // A cluster's primary asks its replicas over the bus instead.
+    let is_standalone = is_asynchronous(cx) && !cx.config().cluster.cluster_enabled;
+    if shared.history.is_replica() || !is_standalone || protects == ProtectData::No {
         return None;
     }
     let has_position = shared.history.identity().replid2().is_some();
@@ -82,14 +87,19 @@ pub(super) fn note_hello(cx: &mut impl Context) {
     update(cx, |restart| restart.handle_hello(has_synced_replica, now_ms));
 }
 
-/// Fails if serving the request would discard data that the sentinels can still save.
-pub(super) fn admit_psync(cx: &mut impl Context, asked: &PsyncRequest) -> Result<(), Error> {
+/// Fails if serving the request would discard data that the sentinels can still save. `address`
+/// is the replica's.
+pub(super) fn admit_psync(
+    cx: &mut impl Context,
+    asked: &PsyncRequest,
+    address: (String, u16),
+) -> Result<(), Error> {
     const POSTPONED: Error = Error::new(
         "NOMASTERLINK Can't SYNC a replica that has more data than this restarted primary",
     );
     let replid = cx.history().identity().replid();
     let now_ms = cx.now().mono_ms();
-    match update(cx, |restart| restart.handle_psync(asked, replid, now_ms)) {
+    match update(cx, |restart| restart.handle_psync(asked, address, replid, now_ms)) {
         Some(false) => Err(POSTPONED),
         Some(true) | None => Ok(()),
     }
@@ -133,6 +143,14 @@ fn update<T>(cx: &mut impl Context, input: impl FnOnce(&mut Restart) -> T) -> Op
         );
     }
     Some(result)
+}
+
+/// Returns the replicas that are to take over. They have no link, so a sentinel that has lost its
+/// own state could not otherwise find them.
+pub(super) fn successors(shared: &LinksShared, now_ms: u64) -> Vec<(String, u16)> {
+    let restart = lock(&shared.restart);
+    let outranked = restart.as_ref().filter(|it| it.status(now_ms) == RestartStatus::Outranked);
+    outranked.map_or_else(Vec::new, |restart| restart.replicas_ahead().to_vec())
 }
 
 /// Appends the fields of INFO by which sentinels and replicas judge a restarted primary.

@@ -4,7 +4,7 @@ use crate::common::cluster::{
     Application, OURS, address, cluster, follows, join, member, members, redis_cli_cluster,
     wait_until_primary, wait_until_replica_of, wait_until_settled,
 };
-use crate::common::replication::{assert_same_data, config_set, wait_until_caught_up};
+use crate::common::replication::{Stopped, assert_same_data, config_set, wait_until_caught_up};
 use crate::common::{Reply, eventually};
 
 #[test]
@@ -54,6 +54,28 @@ fn primary_that_restarts_empty_hands_over_to_its_replica() {
     application.wait_for_more();
     application.assert_confirmed_writes_survive();
     assert_same_data(&[&nodes[3], &nodes[0]]);
+}
+
+/// Regression: the primary had stopped waiting for the replica, which then synced from it while it
+/// won the election.
+#[test]
+fn a_late_replica_keeps_its_data_while_it_replaces_a_restarted_primary() {
+    let mut nodes = cluster(&[OURS; 3], &[(OURS, 0)]);
+    nodes.iter().for_each(|node| config_set(node, "cluster-node-timeout", "60000"));
+    assert_eq!(nodes[0].connect().run("SET b kept"), Reply::ok());
+    wait_until_caught_up(&nodes[0], &nodes[3]);
+    let stopped = Stopped::stop(&nodes[3]);
+    nodes[0].signal(9);
+    nodes[0].wait();
+    nodes[0].start_again();
+    eventually("the primary serves", || nodes[0].connect().run("GET b").is_nothing().then_some(()));
+    drop(stopped);
+    wait_until_primary(&nodes[3]);
+    wait_until_replica_of(&nodes[0], &nodes[3]);
+    let value = eventually("the slot is served", || {
+        Some(nodes[3].connect().run("GET b")).filter(|reply| !reply.is_error())
+    });
+    assert_eq!(value, Reply::bulk("kept"));
 }
 
 /// Regression: a restarted primary does not wait for a replica that may not take over. The node

@@ -120,6 +120,44 @@ fn a_primary_that_saves_nothing_is_replaced_after_a_quick_restart() {
     Group::start(OURS.start(), &[OURS; 2], OURS, NEVER_DOWN_MS).check_restart(|_| {});
 }
 
+/// Regression: such sentinels never found the replicas, which had no link to the primary.
+#[test]
+fn sentinels_without_their_state_replace_a_restarted_primary() {
+    let mut group = Group::start(OURS.start(), &[OURS; 2], OURS, NEVER_DOWN_MS);
+    group.sentinels.clear();
+    kill(&mut group.primary);
+    group.primary.start_again();
+    wait_for_info(&group.primary, "restart_status", "outranked");
+    let settings = Settings::with_quorum(2);
+    group.sentinels.extend([0; 2].map(|_| watch(OURS, group.primary.port(), &settings)));
+    assert_has_old(group.successor());
+}
+
+/// Regression: without a replica, its offset did not count the new writes.
+#[test]
+fn a_primary_that_has_taken_more_writes_than_it_lacks_stays() {
+    let mut group = Group::start(OURS.start(), &[OURS], OURS, NEVER_DOWN_MS);
+    let stopped = Stopped::stop(&group.replicas[0]);
+    kill(&mut group.primary);
+    group.primary.start_again();
+    wait_for_info(&group.primary, "restart_status", "ok");
+    assert_eq!(group.primary.connect().call(&["SET", "new", &"x".repeat(1 << 20)]), Reply::ok());
+    for sentinel in &group.sentinels {
+        eventually("the sentinel has seen the write", || {
+            let cache = ask(sentinel, "INFO-CACHE");
+            let of_primary = cache.members()[1].members()[0].members()[1].text();
+            (of_primary.contains("db0:keys=1") && of_primary.contains("restart_status"))
+                .then_some(())
+        });
+    }
+    drop(stopped);
+    wait_for_link(&group.replicas[0]);
+    eventually("the replica has the new key", || {
+        (group.replicas[0].connect().run("STRLEN new") == Reply::Integer(1 << 20)).then_some(())
+    });
+    assert_eq!(group.primary.info("role"), "master");
+}
+
 /// Whether its first writes wait depends on how soon a sentinel reconnects. The simulation has that.
 #[test]
 fn a_primary_that_has_lost_its_directory_is_replaced() {

@@ -14,6 +14,9 @@ const RECONNECT_MS: u64 = 3000;
 /// delays the first start of a node without sentinels. Ringfort's sentinels try every 100 ms.
 const FIRST_HELLO_MS: u64 = 250;
 
+/// The most replicas that a primary remembers as being ahead.
+const REPLICAS_MAX: usize = 64;
+
 /// What a primary knows at startup about sentinels that monitor it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expectation {
@@ -57,7 +60,8 @@ pub struct Restart {
     /// The replication offset of the loaded data. `None` for an AOF that does not record it.
     offset: Option<u64>,
     expectation: Expectation,
-    has_replica_ahead: bool,
+    /// The hosts and ports of the replicas that have more data.
+    replicas_ahead: Vec<(String, u16)>,
 }
 
 impl Restart {
@@ -67,11 +71,15 @@ impl Restart {
         patience_ms: u64,
         now_ms: u64,
     ) -> Restart {
-        Restart { loaded_ms: now_ms, patience_ms, offset, expectation, has_replica_ahead: false }
+        Restart { loaded_ms: now_ms, patience_ms, offset, expectation, replicas_ahead: Vec::new() }
     }
 
     pub fn offset(&self) -> Option<u64> {
         self.offset
+    }
+
+    pub fn replicas_ahead(&self) -> &[(String, u16)] {
+        &self.replicas_ahead
     }
 
     /// Handles a sentinel's hello. `has_synced_replica` says whether one follows this node already.
@@ -81,13 +89,20 @@ impl Restart {
         }
         // The replica that was ahead may have been served, and there would be nothing left to save.
         if !self.holds_syncs() && has_synced_replica {
-            self.has_replica_ahead = false;
+            self.replicas_ahead.clear();
         }
         self.expectation = Expectation::Sentinels;
     }
 
-    /// Handles a replica's request, and returns whether it may be served. `replid` is this node's.
-    pub fn handle_psync(&mut self, asked: &PsyncRequest, replid: Replid, now_ms: u64) -> bool {
+    /// Handles the request of the replica at `address`, and returns whether it may be served.
+    /// `replid` is this node's.
+    pub fn handle_psync(
+        &mut self,
+        asked: &PsyncRequest,
+        address: (String, u16),
+        replid: Replid,
+        now_ms: u64,
+    ) -> bool {
         // The request names the next byte, counting from one.
         let replica_offset = u64::try_from(asked.next.saturating_sub(1)).unwrap_or(0);
         let is_ahead = !asked.is_fresh()
@@ -96,13 +111,15 @@ impl Restart {
         if !is_ahead || !self.is_comparing(now_ms) {
             return true;
         }
-        self.has_replica_ahead = true;
+        if self.replicas_ahead.len() < REPLICAS_MAX && !self.replicas_ahead.contains(&address) {
+            self.replicas_ahead.push(address);
+        }
         !self.holds_syncs()
     }
 
     pub fn status(&self, now_ms: u64) -> RestartStatus {
         // Without a sentinel, nothing would replace this node.
-        if self.has_replica_ahead
+        if !self.replicas_ahead.is_empty()
             && self.expectation == Expectation::Sentinels
             && now_ms < self.loaded_ms + self.patience_ms
         {
@@ -141,7 +158,7 @@ mod tests {
     fn asks(restart: &mut Restart, offset: i64, now_ms: u64) -> bool {
         let replid = Replid::from_random([2; 20]).to_string();
         let asked = PsyncRequest { replid, next: offset + 1, failover: false };
-        restart.handle_psync(&asked, Replid::from_random(OWN), now_ms)
+        restart.handle_psync(&asked, Default::default(), Replid::from_random(OWN), now_ms)
     }
 
     #[test]
@@ -197,6 +214,6 @@ mod tests {
         let mut restart = restart(Expectation::Sentinels);
         let replid = Replid::from_random(OWN);
         let asked = PsyncRequest { replid: replid.to_string(), next: 500, failover: false };
-        assert!(restart.handle_psync(&asked, replid, 1100));
+        assert!(restart.handle_psync(&asked, Default::default(), replid, 1100));
     }
 }

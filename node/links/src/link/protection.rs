@@ -10,14 +10,21 @@ use ringfort_server::lock;
 
 use crate::Context;
 use crate::link::follower::update_follower;
-use crate::restart::is_standalone;
+use crate::restart::is_asynchronous;
+
+/// In a cluster, a replica that has more data stands for election at once. A sync during that time
+/// would make it an empty primary.
+const ELECTION_MS: u64 = 3000;
 
 fn protection(cx: &impl Context) -> Protection {
     let shared = &cx.replication().shared;
-    if !is_standalone(cx) || !shared.history.is_whole() {
+    if !is_asynchronous(cx) || !shared.history.is_whole() {
         return Protection::Off;
     }
     match cx.config().replication.repl_protect_data {
+        ProtectData::Yes | ProtectData::Auto if cx.config().cluster.cluster_enabled => {
+            Protection::Bounded(ELECTION_MS)
+        }
         ProtectData::Yes => Protection::UntilConsent,
         ProtectData::Auto if shared.monitoring.is_monitored() => {
             Protection::Bounded(RESTART_PATIENCE_MS)
