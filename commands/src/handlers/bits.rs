@@ -130,8 +130,13 @@ pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
             // This also covers an empty string without an explicit range.
             return Ok(None);
         }
-        cost::check_bytes(range.len() / 8 / SCANS_PER_COPY)?;
-        let found = find_bit(bytes, range, wanted);
+        // The search is long only if the bit is not in the part that takes a short time.
+        let short_bits = cost::bytes_max().saturating_mul(8 * SCANS_PER_COPY);
+        let near = range.start..range.end.min(range.start.saturating_add(short_bits));
+        let found = find_bit(bytes, near.clone(), wanted);
+        if found.is_none() && near != range {
+            return Err(cost::LONG);
+        }
         // Without an explicit end, the string is treated as padded with zero bits.
         let endless = !wanted && args.len() < 5;
         Ok(found.or(endless.then_some(bits)))

@@ -56,6 +56,7 @@ use ringfort_store::values::set::MemberLookup;
 use ringfort_store::{Collection, Key, OwnedEntry};
 
 use crate::cost;
+use crate::handlers::set_algebra::Operation;
 use crate::table::{Command, Flags, OwnedCommand, WaitsFor};
 
 const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
@@ -131,17 +132,18 @@ fn draws(count: i64, len: usize) -> usize {
 }
 
 /// Checks the [`cost`] of combining sets or sorted sets. An intersection visits only the members of
-/// the smallest, and a missing key makes it empty.
+/// the smallest, and a missing key makes it empty. A difference need visit only those of the first.
 fn check_algebra<'a>(
     operands: impl ExactSizeIterator<Item = Option<Operand<'a>>>,
-    intersects: bool,
+    operation: Operation,
 ) -> CommandResult {
-    let count = operands.len();
+    let lookups = operands.len().div_ceil(2);
     let each_ns = |it: Operand| cost::EDIT + cost::copying_ns(it.element_bytes());
-    let all_ns = operands.map(|operand| operand.map_or(0, |it| it.len() * each_ns(it)));
-    match intersects {
-        true => cost::check(all_ns.min().unwrap_or(0), count.div_ceil(2)),
-        false => cost::check(all_ns.fold(0, usize::saturating_add), 1),
+    let mut all_ns = operands.map(|operand| operand.map_or(0, |it| it.len() * each_ns(it)));
+    match operation {
+        Operation::Intersection => cost::check(all_ns.min().unwrap_or(0), lookups),
+        Operation::Difference => cost::check(all_ns.next().unwrap_or(0), lookups),
+        Operation::Union => cost::check(all_ns.fold(0, usize::saturating_add), 1),
     }
 }
 

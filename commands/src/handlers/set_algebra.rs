@@ -17,6 +17,7 @@ use ringfort_store::values::set::{MemberLookup, SetBuilder, SetView};
 use ringfort_store::{Hasher, Type};
 
 use super::store_result;
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// The operation that a command applies to its input sets or sorted sets.
@@ -78,9 +79,11 @@ fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
     let (names, limit) = parse_count_options(args, operation)?;
     let hasher = cx.keys.keyspace.hasher.clone();
     let sets = read_unchecked(&mut cx.keys, names.iter())?;
-    if operation != Operation::Intersection {
-        super::check_algebra(operands(&sets), false)?;
-    }
+    // The cost depends on how soon the LIMIT is reached, so it is checked meanwhile.
+    let element_bytes = sets.iter().flatten().map(|set| set.element_bytes()).max().unwrap_or(0);
+    let member_ns = (cost::EDIT + cost::copying_ns(element_bytes)) * sets.len().div_ceil(2);
+    let visited_max = cost::steps_max(member_ns);
+    let mut visited = 0;
     let mut found = 0;
     match (operation, &sets[..]) {
         (Operation::Intersection, _) => {
@@ -99,7 +102,8 @@ fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
                     let is_new = is_in_none(&mut largest, member, &hasher)
                         && seen.get_or_insert(member, ()).is_none();
                     found += usize::from(is_new);
-                    found < limit
+                    visited += 1;
+                    found < limit && visited < visited_max
                 });
             }
         }
@@ -107,11 +111,13 @@ fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
             let mut others = Probe::each(others.iter().flatten().copied().map(Operand::Set));
             first.each_while(|member| {
                 found += usize::from(is_in_none(&mut others, member, &hasher));
-                found < limit
+                visited += 1;
+                found < limit && visited < visited_max
             });
         }
         (Operation::Difference, _) => {}
     }
+    cost::check(visited, member_ns)?;
     cx.reply.int(found.min(limit) as i64);
     Ok(())
 }
@@ -196,7 +202,7 @@ fn read_all<'k, 'n>(
     operation: Operation,
 ) -> Result<Vec<Option<SetView<'k>>>, Error> {
     let sets = read_unchecked(keys, names)?;
-    super::check_algebra(operands(&sets), operation == Operation::Intersection)?;
+    super::check_algebra(operands(&sets), operation)?;
     Ok(sets)
 }
 

@@ -294,6 +294,8 @@ fn sorted<'t>(
             }
             Type::String | Type::Hash | Type::Stream | Type::Extension => (0, 0),
         };
+        let is_range = options.is_unsorted && value.value_type() != Type::Set;
+        let len = if is_range { options.range(len).len() } else { len };
         cost::check_elements(len * options.gets.len().max(1), cost::EDIT, element_bytes)?;
     }
     if options.is_unsorted && matches!(value.value_type(), Type::List | Type::SortedSet) {

@@ -24,7 +24,8 @@ pub const EDIT: usize = 600;
 
 const COPIED_BYTES_PER_NS: usize = 2;
 
-const LONG: Error = Error::new("ERR The command takes too long").with_kind(ErrorKind::Long);
+/// The error of a failed check, and of a search that has used up its budget.
+pub const LONG: Error = Error::new("ERR The command takes too long").with_kind(ErrorKind::Long);
 
 thread_local! {
     static LIMIT_NS: Cell<usize> = const { Cell::new(usize::MAX) };
@@ -58,6 +59,11 @@ pub fn exceeds(count: usize, each_ns: usize) -> bool {
 /// Returns the smallest number of steps of `each_ns` nanoseconds that exceeds the limit.
 pub fn steps_max(each_ns: usize) -> usize {
     (LIMIT_NS.get() / each_ns).saturating_add(1)
+}
+
+/// Returns the smallest number of bytes whose copying exceeds the limit.
+pub fn bytes_max() -> usize {
+    steps_max(1).saturating_mul(COPIED_BYTES_PER_NS)
 }
 
 /// Checks `count` steps of `each_ns` nanoseconds.

@@ -93,12 +93,14 @@ pub(super) fn check_search(
     is_backwards: bool,
     wanted: usize,
 ) -> CommandResult {
-    const NEAR: usize = 128;
+    /// Beyond this, searching twice costs more than a job.
+    const NEAR_MAX: usize = 4096;
+    let near = cost::steps_max(cost::SCAN).min(NEAR_MAX);
     let len = list.len();
-    if cost::exceeds(len, cost::SCAN) && wanted <= NEAR {
+    if cost::exceeds(len, cost::SCAN) && wanted <= near {
         let needle = Needle::new(text);
         let elements = if is_backwards { list.iter_back_from(len - 1) } else { list.iter_from(0) };
-        if elements.take(NEAR).filter(|it| needle.is(*it)).nth(wanted - 1).is_some() {
+        if elements.take(near).filter(|it| needle.is(*it)).nth(wanted - 1).is_some() {
             return Ok(());
         }
     }

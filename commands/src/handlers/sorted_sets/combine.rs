@@ -186,7 +186,7 @@ fn sources<'a>(
     operation: Operation,
 ) -> Result<Vec<Source<'a>>, Error> {
     let sources = unchecked_sources(keys, request);
-    check_algebra(sources.iter().map(|it| it.value), operation == Operation::Intersection)?;
+    check_algebra(sources.iter().map(|it| it.value), operation)?;
     Ok(sources)
 }
 
