@@ -1,7 +1,7 @@
 //! The groups of workloads, and the selection of workloads with `--only`.
 
 use super::workload::Workload;
-use super::{applications, libraries, table};
+use super::{applications, libraries, table, units};
 use crate::error::Failure;
 
 /// A table of workloads that the report summarizes separately.
@@ -17,6 +17,7 @@ pub const GROUPS: &[Group] = &[
     Group { name: "command-set", workloads: table::WORKLOADS },
     Group { name: "applications", workloads: applications::WORKLOADS },
     Group { name: "libraries", workloads: libraries::WORKLOADS },
+    Group { name: "units", workloads: units::WORKLOADS },
 ];
 
 impl Group {
@@ -73,7 +74,7 @@ mod tests {
 
     #[test]
     fn only_selects_by_any_of_several_substrings() {
-        assert_eq!(selected_names("1 MB,DBSIZE"), ["GET 1 MB", "SET 1 MB", "DBSIZE"]);
+        assert_eq!(selected_names("1 MB,=DBSIZE"), ["GET 1 MB", "SET 1 MB", "DBSIZE"]);
         assert_eq!(select(&[]).unwrap().len(), all_workloads().count());
         assert!(select(&["GET,GTE".into()]).is_err());
     }

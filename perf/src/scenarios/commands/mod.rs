@@ -1,5 +1,5 @@
-//! The whole command set: server CPU per request for three tables of workloads (`table.rs`,
-//! `applications.rs` and `libraries.rs`), relative to the better peer.
+//! The whole command set: server CPU per request for four tables of workloads (`table.rs`,
+//! `applications.rs`, `libraries.rs` and `units.rs`), relative to the better peer.
 
 mod applications;
 mod deployment;
@@ -11,6 +11,7 @@ mod load;
 mod ranking;
 mod table;
 mod template;
+mod units;
 mod workload;
 
 use self::deployment::{DeployedServer, Deployment};
@@ -32,8 +33,8 @@ const OPEN_FILES: u64 = 4096;
 /// The whole command set: CPU per request of over a hundred workloads.
 ///
 /// --only selects the workloads whose name contains one of its parts, such as ZADD or "1 MB".
-/// "=NAME" selects one workload by its whole name. The parts command-set, applications and
-/// libraries select a group.
+/// "=NAME" selects one workload by its whole name. The parts command-set, applications,
+/// libraries and units select a group.
 #[derive(clap::Args)]
 pub struct Commands {
     /// Multiply the sizes of the collections and values.
@@ -62,11 +63,12 @@ impl Scenario for Commands {
             "Each server starts once per round on CPU {}, and is flushed between workloads. The load \
              runs on CPU {}, which Ringfort on two workers also uses, for {} s after a warm-up. \
              It has {CONNECTIONS} connections at pipeline {PIPELINE}, or pipeline 1 for large values \
-             and slow commands; `table.rs`, `applications.rs` and `libraries.rs` in \
+             and slow commands; `table.rs`, `applications.rs`, `libraries.rs` and `units.rs` in \
              `perf/src/scenarios/commands` define each workload. The group *applications* has \
              production settings, cooperating clients and values of medium size. The group \
              *libraries* imitates job queues, rate limiters and other libraries at pipeline 1, and \
-             a job counts as one request. Cluster mode, a full cache, an append-only file \
+             a job counts as one request. In the group *units*, 64 connections run scripts and \
+             transactions on one key. Cluster mode, a full cache, an append-only file \
              (AOF) and a replica each get new servers. The replica shares the load's CPU, and its \
              CPU time is not counted. \
              Commands joined by + count as one request. The sizes in the names are multiplied by \
