@@ -44,13 +44,9 @@ pub fn queue_for_missed_stripes<W: KeyAccess>(
     if missed.is_empty() || std::mem::replace(&mut worker.queued_work().0[work as usize], true) {
         return;
     }
-    let requester = match work {
-        BackgroundWork::Expiry => Requester::Maintenance,
-        BackgroundWork::Snapshot | BackgroundWork::Export => Requester::Scan,
-    };
     let handle = worker.task_handle();
     worker.spawn(async move {
-        let locked = lock_for(&handle, missed, requester).await;
+        let locked = lock_for(&handle, missed, Requester::Maintenance).await;
         resume(&mut handle.borrow_mut(), &locked.parked_ref());
         handle.borrow_mut().queued_work().0[work as usize] = false;
         locked.release(&handle);

@@ -17,10 +17,10 @@ use ringfort_server::{ConnectionId, Flow, Service};
 use ringfort_store::number_set::NumberSet;
 
 use crate::admission::Admission;
-use crate::conflicts::{INTERRUPTED, LostAttempts};
+use crate::conflicts::INTERRUPTED;
 use crate::execute::CommandContext;
 use crate::key_access::KeyAccess;
-use crate::locks::{OWN_WORK, TaskGuard, all_stripes, lock_unless_busy, waiting_requests_retried};
+use crate::locks::{OWN_WORK, TaskGuard, all_stripes, lock_unless_busy};
 use crate::node::Node;
 use crate::worker::{Connection, Worker, WorkerHandle};
 
@@ -207,35 +207,18 @@ impl<N: Node> Client<N> {
         }
     }
 
-    /// Locks `stripes` for the `commands` of a unit that starts again, and repeats their admission.
-    /// A unit that has `lost` an attempt on a replica might run for ever, and block the node as a
-    /// new primary. So this fails if the node is promoted during the wait. It also fails if the
-    /// client's connection has been closed.
+    /// Locks all stripes for the `commands` of a unit that starts again, and repeats their admission.
+    /// Fails if the client's connection has been closed.
     pub(crate) async fn enter_again<'c>(
         &self,
-        stripes: NumberSet,
         commands: impl Iterator<Item = Command<'c>> + Clone,
-        lost: LostAttempts,
     ) -> Result<TaskGuard, Error> {
-        let is_replica = || {
-            let worker = self.worker.borrow();
-            worker.keyspace().settings.is_replica || worker.holds().forbid(Actions::RESTART)
-        };
-        let was_replica = is_replica();
-        // The request that the unit has yielded to may have no reservation: it takes one only when
-        // it is retried, and none behind a busy script. The unit must not overtake it, or it would
-        // lose another attempt to the same request.
-        if lost.any() {
-            waiting_requests_retried(&self.worker).await;
-        }
-        let must_wait = |worker: &Worker<N>| {
-            worker.holds().forbid(Actions::RESTART)
-                || commands.clone().any(|command| worker.may_write(&command))
-        };
-        let locked = self.enter_late_if(stripes, must_wait).await?;
+        let may_write =
+            |worker: &Worker<N>| commands.clone().any(|command| worker.may_write(&command));
+        let locked = self.enter_late_if(all_stripes(), may_write).await?;
         // A killed client's command that still waits for its locks must never run.
         let is_closed = !self.caller.is_primary && self.with_connection(|_, _| ()).is_none();
-        let admitted = if is_closed || lost.any() && was_replica && !is_replica() {
+        let admitted = if is_closed {
             Err(INTERRUPTED)
         } else {
             let worker = self.worker.borrow();
@@ -392,5 +375,24 @@ impl<N: Node> Worker<N> {
         ringfort_server::start_task(self, index, connection, |client| {
             task(Client::new(client, command, bytes_max))
         })
+    }
+
+    /// Like [`Worker::start_task`], for a unit. Its task runs before any other client's command,
+    /// which would otherwise queue for locks that the unit may need only for a moment.
+    pub(crate) fn start_unit<F, T>(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        task: F,
+    ) -> Flow
+    where
+        F: FnOnce(Client<N>) -> T,
+        T: Future<Output = Vec<u8>> + 'static,
+    {
+        // Messages that the unit publishes to its own client follow its reply.
+        connection.hold_pushes();
+        let flow = self.start_task(index, connection, task);
+        self.server_mut().make_last_task_urgent();
+        flow
     }
 }

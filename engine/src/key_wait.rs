@@ -320,7 +320,7 @@ impl<N: Node> Worker<N> {
     /// BLMOVE's destination, stops and returns the stripes that the next client needs.
     fn serve_key(&mut self, database: usize, name: &[u8]) -> Result<(), NumberSet> {
         let stripe = NumberSet::of(slot_of(name).stripe());
-        self.add_keys(&stripe, std::iter::once(name), None).map_err(|_| stripe)?;
+        self.add_keys(&stripe, std::iter::once(name)).map_err(|_| stripe)?;
         let key = self.keyspace().hasher.key(name);
         let mut is_missing = false;
         for waiter in self.keyspace().followers.waiters_of(database, name) {
@@ -361,7 +361,7 @@ impl<N: Node> Worker<N> {
             return Ok(());
         }
         let stripes = self.stripes_of(&command);
-        self.add_keys(&stripes, command.keys(), None).map_err(|_| stripes)?;
+        self.add_keys(&stripes, command.keys()).map_err(|_| stripes)?;
         let loaded = self.load_for(&command, context);
         let loaded = self.hold_if_reading(blocked, loaded)?;
         let Some(reply_to) = blocked.claim() else { return Ok(()) };

@@ -19,18 +19,18 @@ use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_server::{ConnectionId, Flow, Wait, input};
 use ringfort_store::lock_queue::{LockQueue, Place, RequestKind};
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{Exclusive, KeyChanges, KeyLockId, KeySet, Priority, Refusal};
+use ringfort_store::{Exclusive, KeyChanges, KeySet, Priority, Refusal};
 use tokio::sync::oneshot;
 
 use crate::conflicts::Requester;
 use crate::node::Node;
 use crate::worker::Worker;
 
+pub(crate) use tasks::lock_or_refuse;
 pub use tasks::{
     TaskGuard, lock, lock_all, lock_for, lock_unless_busy, write_importing_slots, write_with,
     writes_settled,
 };
-pub(crate) use tasks::{lock_or_refuse, waiting_requests_retried};
 
 /// A worker that holds the locks of one atomic unit. Dropping it commits the unit, and then
 /// unlocks.
@@ -213,7 +213,7 @@ impl<N: Node> Worker<N> {
         let priority = worker.stripe_waits().priority;
         let locks = worker.keyspace().lock_set();
         let is_locked = locks.try_lock_all(stripes)
-            || locks.is_any_parked(stripes) && worker.add_keys(stripes, keys(), None).is_ok();
+            || locks.is_any_parked(stripes) && worker.add_keys(stripes, keys()).is_ok();
         (is_locked && worker.keyspace().lock_set().may_keep(stripes, priority)).then_some(worker)
     }
 
@@ -232,17 +232,16 @@ impl<N: Node> Worker<N> {
         self.keyspace().lock_set().admits_unit(stripes, self.stripe_waits().priority)
     }
 
-    /// Adds `keys`, which are in `stripes`, to the current guard. It ignores reservations, and the
-    /// key lock `own`. After a failure, the lock queue is woken when another attempt may succeed.
+    /// Adds `keys`, which are in `stripes`, to the current guard. It ignores reservations. After a
+    /// failure, the lock queue is woken when another attempt may succeed.
     #[inline(never)]
     pub(crate) fn add_keys<'k>(
         &mut self,
         stripes: &NumberSet,
         keys: impl Iterator<Item = &'k [u8]>,
-        own: Option<KeyLockId>,
     ) -> Result<(), Refusal> {
         let hashes = keys.map(|key| self.keyspace().hasher.hash(key));
-        let result = self.keyspace().lock_set().try_lock_keys(stripes, hashes, own);
+        let result = self.keyspace().lock_set().try_lock_keys(stripes, hashes);
         if result == Err(Refusal::Busy) {
             self.wake_lock_queue();
         }
@@ -409,6 +408,12 @@ impl<N: Node> Worker<N> {
     fn retry_locks(&mut self) {
         let (mut round, waiting) = self.stripe_waits_mut().queue.begin_round();
         for (request, mut place) in waiting {
+            // A unit that has just become a task may unlock as soon as that is polled.
+            if self.server().has_urgent_task() {
+                self.wake_lock_queue();
+                round.keep_untried(request, place);
+                continue;
+            }
             // A connection with the same stripes may still run, if its own keys are not locked.
             if matches!(request, Request::Task { .. }) && round.would_fail_too(&place) {
                 round.keep_untried(request, place);

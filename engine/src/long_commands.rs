@@ -7,8 +7,11 @@
 //! - A **write** keeps its keys locked ([`Unit`]), and is ordered and logged when it ends. It ends
 //!   even if its client has gone.
 //! - In a transaction or script, the enclosing unit waits for the job.
+//!
+//! Other clients wait for a unit's locks, so its jobs do not queue behind reads.
 
 use std::cell::Cell;
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
@@ -19,25 +22,22 @@ use ringfort_core::command::growth::{GrowthLimit, UNRESERVED_BYTES_MAX};
 use ringfort_heap::background_thread_bytes;
 use ringfort_net::Ticks;
 use ringfort_net::spare_threads::SpareThreads;
-use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
-use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, WorkingMemory};
+use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, Work, WorkingMemory};
 use ringfort_server::tasks::executor;
-use ringfort_server::{ConnectionId, Flow, LongReply, Wait, lock};
+use ringfort_server::{ConnectionId, Flow, Held, LongReply, Wait, lock};
 use ringfort_store::{DatasetCharge, epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::admission::{Admitted, Permit};
 use crate::cold::{LoadedValues, attempt_when_read};
+use crate::conflicts::Progress;
 use crate::execute::{Attempted, CommandContext};
 use crate::locks::Locked;
 use crate::node::Node;
 use crate::scripts::Reports;
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker, WorkerHandle};
-
-const TOO_MANY_READERS: Error =
-    Error::new("ERR Too many clients have stopped reading their long replies. Try again later");
 
 /// The working memory of all jobs is limited to this fraction of `maxmemory`.
 const WORKING_FRACTION: u64 = 8;
@@ -70,7 +70,18 @@ struct Part {
 /// The client of a read whose reply is sent in parts.
 struct Recipient<'a, N: Node> {
     reply: &'a LongReply<Worker<N>>,
-    reader: Option<Reader>,
+    reader: Reader,
+}
+
+/// The permit for which a long read has waited. It is `None` once the read has had to wait for its
+/// keys again, because it must not keep a thread from other reads meanwhile.
+struct ReadTurn(Option<ReadPermit>);
+
+impl Held for ReadTurn {
+    fn outlasts(&mut self, wait: Wait, _commands: u64) -> bool {
+        self.0 = None;
+        wait == Wait::Stripes
+    }
 }
 
 /// Starts the task of a connection's long command, whose keys are locked, or makes it wait.
@@ -94,14 +105,13 @@ pub fn start<N: Node>(
     }
     worker.server_mut().feed_monitors(connection, &command);
     connection.hold_invalidations();
-    connection.hold_pushes();
     // Earlier commands of the pipeline may have used the same keys.
     worker.commit();
     let keys = worker.key_set(command.keys());
     let locks = Locks::Keys(worker.lock_keys(keys));
     let command = OwnedCommand::from(command);
-    worker.start_task(index, connection, move |client| async move {
-        let mut unit = Unit::new(&client, locks);
+    worker.start_unit(index, connection, move |client| async move {
+        let mut unit = Unit::new(&client, locks, Progress::Written);
         let reply = run_in_unit(&mut unit, command.get(), context, None).await;
         client.note_write();
         unit.commit();
@@ -116,19 +126,23 @@ fn start_read<N: Node>(
     admitted: &Admitted,
 ) -> Flow {
     let Admitted { command, context, .. } = *admitted;
-    let held = worker.server_mut().connections_mut().held_mut().take::<ReadPermit>(index);
-    let ReadPermit { compute: compute_permit, reader } = match held {
-        Some(permit) => *permit,
+    let memory = worker.working_memory(&command, context);
+    let executor = Arc::clone(&worker.server().shared().executor);
+    let wait_for_permit =
+        |work| async move { executor.read_permit(work, memory).await }.boxed_local();
+    let turn = worker.server_mut().connections_mut().held_mut().take::<ReadTurn>(index);
+    let permit = match turn.map(|turn| turn.0) {
+        Some(Some(permit)) => ready(permit).boxed_local(),
+        // Its keys could be locked again each time that its turn comes. So it copies them now.
+        Some(None) => wait_for_permit(Work::Unit),
         None => {
-            let memory = worker.working_memory(&command, context);
-            let executor = Arc::clone(&worker.server().shared().executor);
-            let mut permit = Box::pin(async move { executor.read_permit(memory).await });
-            match permit.as_mut().now_or_never() {
-                Some(permit) => permit,
-                // Until it has a permit it retains no values, so a client that leaves costs
-                // nothing.
-                None => return worker.server_mut().suspend(index, Wait::Executor, permit),
-            }
+            let mut waiting = wait_for_permit(Work::Command);
+            let Some(permit) = waiting.as_mut().now_or_never() else {
+                // Until it has a permit it retains no values, so a client that leaves costs nothing.
+                let turn = waiting.map(|permit| ReadTurn(Some(permit)));
+                return worker.server_mut().suspend(index, Wait::Executor, turn);
+            };
+            ready(permit).boxed_local()
         }
     };
     worker.server_mut().feed_monitors(connection, &command);
@@ -139,6 +153,7 @@ fn start_read<N: Node>(
     // A reply that exceeds a hard limit must not be sent even in part.
     let is_streamed = worker.server().settings().reply_bytes_max(connection) == usize::MAX;
     worker.start_task(index, connection, move |client| async move {
+        let ReadPermit { compute: compute_permit, reader } = permit.await;
         let reply = client.long_reply();
         let recipient = is_streamed.then_some(Recipient { reply: &reply, reader });
         let finished = run(&client.worker, job, compute_permit, context.protocol, recipient).await;
@@ -169,12 +184,8 @@ pub async fn run_in_unit<N: Node>(
     }
     let worker = &unit.client.worker;
     let memory = unit.with(|worker| worker.working_memory(&command, context));
-    let compute_permit = executor(worker).compute_permit(memory).await;
-    if unit.is_interrupted() && unit.reads_copies() {
-        // Its keys are gone, and its caller discards the reply.
-        unit.with(|worker| worker.release_loaded(loaded, &context));
-        return Vec::new();
-    }
+    let executor = executor(worker);
+    let compute_permit = unit.wait_for(executor.compute_permit(Work::Unit, memory)).await;
     let (job, taken_entries, sizes) = unit.with(|worker| {
         let sizes = worker.sizes_before(&command);
         let before = thread_dataset_bytes();
@@ -273,7 +284,6 @@ async fn run<N: Node>(
         return finished.await.expect("the job has not panicked");
     };
     drop(compute_permit);
-    let is_refused = client.reader.is_none();
     let is_wanted = client.send_all(first, parts).await;
     let mut finished = finished.await.expect("the job has not panicked");
     if !is_wanted {
@@ -281,26 +291,17 @@ async fn run<N: Node>(
         finished.outcome.is_cut = false;
         finished.reply.clear();
     }
-    if is_refused {
-        Reply::new(&mut finished.reply, protocol).error(&TOO_MANY_READERS);
-        finished.outcome.result = Err(TOO_MANY_READERS);
-    }
     finished
 }
 
 impl<N: Node> Recipient<'_, N> {
     /// Sends `first` and all further `parts`. Returns `false` if the client does not get them all.
     async fn send_all(self, first: Part, mut parts: mpsc::Receiver<Part>) -> bool {
-        let Some(mut reader) = self.reader else { return false };
         // In later parts, `job_bytes` also counts the parts that have been sent, so the first is
         // used.
         let source_bytes = first.job_bytes;
         let mut part = first;
-        while self
-            .reply
-            .send_paced(&part.bytes, source_bytes, |is_stalled| reader.set_stalled(is_stalled))
-            .await
-        {
+        while self.reply.send_paced(&part.bytes, source_bytes, || self.reader.is_scarce()).await {
             let Some(next) = parts.recv().await else { return true };
             part = next;
         }

@@ -113,6 +113,9 @@ pub trait Node: Sized + 'static {
     /// may still be running. Their writes will be lost.
     fn is_deposed(worker: &Worker<Self>) -> bool;
 
+    /// Returns whether a change of the node's role, of its primary or of its slots is in progress.
+    fn is_changing_role(worker: &Worker<Self>) -> bool;
+
     /// Returns the host and port of this node's primary, or `None` if it has none.
     fn primary_address(worker: &Worker<Self>) -> Option<(String, u16)>;
 

@@ -23,7 +23,7 @@ impl<N: Node> Worker<N> {
         first: Option<Key>,
     ) {
         let Some(id) = context.caller.tracker else { return };
-        if !command.spec.flags.contains(Flags::READONLY) || self.keyspace().is_private {
+        if !command.spec.flags.contains(Flags::READONLY) {
             return;
         }
         let caches = context.caller.caches;

@@ -1,37 +1,34 @@
 //! An atomic unit that runs as a task: a long write, a transaction or a script.
 //!
-//! While it is suspended, a unit holds only its keys ([`LockedKeys`]), unless it concerns the whole
-//! node. One that began with all stripes **narrows** its locks before it first yields.
+//! While it is suspended, a unit holds either its keys ([`LockedKeys`]) or the whole node. One that
+//! began with all stripes, but has used only its declared keys, **narrows** its locks before it first
+//! yields.
 //!
-//! A script may need a key that another unit has locked. It is then rolled back, unless it is
-//! [`Exclusive`]. That one **widens**: it waits for all stripes while it holds its keys. This
-//! cannot deadlock, because no other unit waits while it holds any.
-//!
-//! A unit that has not written may lose its locks at any await; see
-//! [`conflicts`](crate::conflicts).
+//! A suspended script that needs more than its declared keys needs the whole node. It starts again
+//! with all stripes if it can. Otherwise it is [`Exclusive`], and **widens**: it waits for all stripes
+//! while it holds its keys. This cannot deadlock, because no other unit waits while it holds any.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use ringfort_commands::table::{Needs, NodeCommand, OwnedCommand};
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::LockedKeys;
-use ringfort_resp::args::OwnedArgs;
-use ringfort_resp::error::Error;
+use ringfort_net::Ticks;
 use ringfort_server::conditions::until;
+use ringfort_server::tasks::next_iteration;
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Exclusive, KeySet};
 
 use crate::client::Client;
-use crate::conflicts::{Conflict, LostAttempts, Progress};
-use crate::key_copies::KeyCopies;
+use crate::conflicts::Progress;
 use crate::locks::{Locked, TaskGuard, all_stripes};
 use crate::node::Node;
 use crate::node_commands;
 use crate::worker::Worker;
 
-/// The most units of one worker that read copies.
-const COPYING_UNITS_MAX: usize = 16;
+/// The longest time slice. A worker that was frozen has not spent that time on other clients.
+const SLICE_NS_MAX: u64 = 100_000_000;
 
 const HAS_LOCKS: &str = "a unit has its locks";
 
@@ -40,8 +37,6 @@ pub enum Locks {
     /// Whole stripes. The keys to which they can be narrowed are `None` if the unit needs them all.
     Stripes(TaskGuard, Option<KeySet>),
     Keys(LockedKeys),
-    /// No locks: the unit has given them up, and reads copies of its keys.
-    Copies(Box<KeyCopies>),
 }
 
 impl Locks {
@@ -63,7 +58,6 @@ impl Locks {
         match self {
             Locks::Stripes(guard, _) => guard.stripes(),
             Locks::Keys(keys) => worker.keyspace().lock_set().stripes_of(keys.id()),
-            Locks::Copies(_) => NumberSet::default(),
         }
     }
 
@@ -77,7 +71,6 @@ impl Locks {
         match self {
             Locks::Stripes(guard, _) => guard.commit(worker, effects, exclusive),
             Locks::Keys(keys) => keys.unlock(worker).commit_unit(effects, exclusive),
-            Locks::Copies(_) => worker.commit_unit(effects, exclusive),
         }
     }
 }
@@ -85,61 +78,61 @@ impl Locks {
 /// A unit's locks, and its client, which has its effects.
 pub struct Unit<N: Node> {
     pub client: Client<N>,
-    state: Rc<UnitState<N>>,
+    state: Rc<UnitState>,
     /// Whether it has let its worker continue while it kept all keys locked.
     has_stopped_node: bool,
     /// The stripes that it held when it first let other work run.
     first_stripes: Option<NumberSet>,
+    /// When its current time slice began.
+    resumed: Ticks,
+    /// How long it has waited for other work since [`Unit::take_waited_ns`].
+    waited_ns: Cell<u64>,
+}
+
+/// The units that run as tasks on one worker.
+#[derive(Default)]
+pub(crate) struct Units {
+    all: Vec<Weak<UnitState>>,
+    /// The number and the total length of their time slices so far.
+    slices: u64,
+    slices_ns: u64,
+}
+
+impl Units {
+    fn add(&mut self, unit: &Rc<UnitState>) {
+        self.all.retain(|unit| unit.strong_count() > 0);
+        self.all.push(Rc::downgrade(unit));
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = Rc<UnitState>> {
+        self.all.iter().filter_map(Weak::upgrade)
+    }
 }
 
 /// The part of a unit that its worker can change while the unit is suspended.
-pub(crate) struct UnitState<N: Node> {
-    client: Client<N>,
+pub(crate) struct UnitState {
     /// `None` only while the locks change.
     locks: RefCell<Option<Locks>>,
     exclusive: Cell<Option<Exclusive>>,
     /// Whether a command that concerns the node is using the locks, perhaps on other workers.
     runs_node_command: Cell<bool>,
-    conflict: RefCell<Conflict>,
+    progress: Cell<Progress>,
+    is_interrupted: Cell<bool>,
 }
 
-impl<N: Node> UnitState<N> {
-    /// Handles the report that the node's work is waiting for `stripes`.
-    pub fn yield_to(&self, worker: &mut Worker<N>, stripes: NumberSet, is_overdue: bool) {
-        if !self.locks.borrow().as_ref().is_some_and(|locks| locks.stripes(worker).meets(&stripes))
-        {
-            return;
+impl UnitState {
+    /// Handles the report that a change of role waits for `stripes`.
+    pub fn interrupt_if_holding<N: Node>(&self, worker: &Worker<N>, stripes: NumberSet) {
+        let locks = self.locks.borrow();
+        let is_in_the_way = locks.as_ref().is_some_and(|own| own.stripes(worker).meets(&stripes));
+        if is_in_the_way && self.progress.get() != Progress::Written {
+            self.is_interrupted.set(true);
         }
-        // Each unit on copies may keep an interpreter and deleted values in memory, so their number
-        // is limited.
-        if !worker.has_room_for_copies() {
-            self.conflict.borrow_mut().keys = None;
-        }
-        let names = self.conflict.borrow_mut().handle_report(is_overdue);
-        let Some(names) = names else { return };
-        if self.runs_node_command.get() {
-            return;
-        }
-        let Some(held) = self.locks.borrow_mut().take() else {
-            return;
-        };
-        let copy = |worker: &mut Worker<N>| {
-            KeyCopies::new(worker, names.args().iter(), self.client.context())
-        };
-        let copies = match &held {
-            Locks::Stripes(guard, _) => guard.parked_ref().with(worker, copy),
-            Locks::Keys(keys) => keys.with(worker, copy),
-            Locks::Copies(_) => unreachable!("it has no stripes"),
-        };
-        self.locks.replace(Some(Locks::Copies(copies)));
-        // Reads may have deleted expired keys.
-        let effects = std::mem::take(&mut *self.client.effects());
-        held.commit(worker, effects, self.exclusive.take());
     }
 
     /// Tries to exchange the unit's key locks for all stripes. The owner of a reservation may be
     /// waiting for this unit, which would deadlock, so reservations are ignored.
-    fn try_widen(&self, worker: &mut Worker<N>) -> bool {
+    fn try_widen<N: Node>(&self, worker: &mut Worker<N>) -> bool {
         let mut locks = self.locks.borrow_mut();
         let Some(Locks::Keys(keys)) = locks.take_if(|locks| matches!(locks, Locks::Keys(_))) else {
             return true;
@@ -150,77 +143,86 @@ impl<N: Node> UnitState<N> {
         is_widened
     }
 
-    pub fn reads_copies(&self) -> bool {
-        matches!(*self.locks.borrow(), Some(Locks::Copies(_)))
-    }
-
     /// Whether the unit is interrupted, but cannot end before a command that concerns the node.
     pub fn waits_to_end(&self) -> bool {
-        self.runs_node_command.get() && self.conflict.borrow().is_interrupted
+        self.runs_node_command.get() && self.is_interrupted.get()
     }
 }
 
 impl<N: Node> Unit<N> {
-    /// Creates a unit that keeps its locks until its end, unless it is
-    /// [allowed](Unit::allow_yielding) to give them up.
-    pub fn new(client: &Client<N>, locks: Locks) -> Self {
+    /// Creates a unit that has made `progress`.
+    pub fn new(client: &Client<N>, locks: Locks, progress: Progress) -> Self {
         let worker = &mut *client.worker.borrow_mut();
         let first_stripes = matches!(locks, Locks::Keys(_)).then(|| locks.stripes(worker));
+        // A replica would diverge if a unit of its primary were interrupted.
+        let progress = if client.caller.is_primary { Progress::Written } else { progress };
         let state = Rc::new(UnitState {
-            client: client.clone(),
             locks: RefCell::new(Some(locks)),
             exclusive: Cell::new(None),
             runs_node_command: Cell::new(false),
-            conflict: RefCell::new(Conflict::new(Progress::Written, None)),
+            progress: Cell::new(progress),
+            is_interrupted: Cell::new(false),
         });
         worker.units_mut().add(&state);
-        Unit { client: client.clone(), state, has_stopped_node: false, first_stripes }
-    }
-
-    /// Makes a client's new unit yield to the node's work until it writes. `keys` are its declared
-    /// keys, or `None` if it is known to need more than copies of those.
-    pub(crate) fn allow_yielding<'k>(
-        &self,
-        keys: Option<impl Iterator<Item = &'k [u8]>>,
-        lost: LostAttempts,
-    ) {
-        if !self.client.caller.is_primary {
-            // If the unit has lost an attempt, copies were not enough for it, so it gets none now.
-            let keys = if lost.any() { None } else { keys.map(OwnedArgs::new) };
-            *self.state.conflict.borrow_mut() = Conflict::new(Progress::Repeatable, keys);
+        Unit {
+            client: client.clone(),
+            state,
+            has_stopped_node: false,
+            first_stripes,
+            resumed: Ticks::now(),
+            waited_ns: Cell::new(0),
         }
     }
 
     /// Records what the unit has done. Call it before the next await.
     pub(crate) fn note_progress(&self, progress: Progress) {
-        let conflict = &mut *self.state.conflict.borrow_mut();
-        conflict.progress = conflict.progress.max(progress);
-        // A unit that has written before it noticed an interruption would be left half done. It
-        // still has its locks, so it continues.
-        conflict.is_interrupted &= conflict.progress != Progress::Written;
-    }
-
-    /// Records what remains of the unit's `progress` after a rollback.
-    pub(crate) fn note_rollback(&self, progress: Progress) {
-        self.state.conflict.borrow_mut().progress = progress;
-    }
-
-    /// Records that the unit has used more than its declared keys. Call it before the next await.
-    pub(crate) fn note_other_keys(&self) {
-        self.state.conflict.borrow_mut().keys = None;
+        self.state.progress.set(self.progress().max(progress));
+        // A unit that has written before it noticed an interruption would be left half done.
+        if progress == Progress::Written {
+            self.state.is_interrupted.set(false);
+        }
     }
 
     pub(crate) fn progress(&self) -> Progress {
-        self.state.conflict.borrow().progress
+        self.state.progress.get()
     }
 
-    /// Whether the unit must end. Its last results are invalid if it can be repeated.
+    /// Whether the unit must end, because a [change of role](crate::conflicts) waits for it.
     pub(crate) fn is_interrupted(&self) -> bool {
-        self.state.conflict.borrow().is_interrupted
+        self.state.is_interrupted.get()
     }
 
-    pub(crate) fn reads_copies(&self) -> bool {
-        self.state.reads_copies()
+    /// Awaits `other_work`, which is not part of the unit's running time.
+    pub(crate) async fn wait_for<T>(&self, other_work: impl Future<Output = T>) -> T {
+        let since = Ticks::now();
+        let result = other_work.await;
+        self.waited_ns.set(self.waited_ns.get() + Ticks::now().since_ns(since));
+        result
+    }
+
+    pub(crate) fn take_waited_ns(&self) -> u64 {
+        self.waited_ns.take()
+    }
+
+    /// Lets the worker serve its other clients, and returns for how long the unit may run next. Other
+    /// clients wait for its locks, so the suspended units together get as much time as all others.
+    pub(crate) async fn end_slice(&mut self) -> u64 {
+        self.narrow();
+        let worker = &self.client.worker;
+        let ended = Ticks::now();
+        let (slices, slices_ns) = {
+            let worker = &mut *worker.borrow_mut();
+            let units = worker.units_mut();
+            units.slices += 1;
+            units.slices_ns += ended.since_ns(self.resumed);
+            (units.slices, units.slices_ns)
+        };
+        self.wait_for(next_iteration()).await;
+        self.resumed = Ticks::now();
+        let worker = worker.borrow();
+        let units = worker.units();
+        let of_others_ns = self.resumed.since_ns(ended).saturating_sub(units.slices_ns - slices_ns);
+        (of_others_ns / (1 + units.slices - slices)).min(SLICE_NS_MAX)
     }
 
     /// Keeps `exclusive`, if there is one, for as long as the unit has locks.
@@ -282,7 +284,6 @@ impl<N: Node> Unit<N> {
         match self.state.locks.borrow_mut().as_mut().expect(HAS_LOCKS) {
             Locks::Stripes(guard, _) => record(worker, Some(guard), None),
             Locks::Keys(keys) => record(worker, None, Some(keys)),
-            Locks::Copies(copies) => copies.with(worker, |worker| record(worker, None, None)),
         }
     }
 
@@ -310,8 +311,7 @@ impl<N: Node> Unit<N> {
 
     /// Locks all stripes, for good. The unit must be [`Exclusive`]. It gives up if it is
     /// interrupted.
-    pub(crate) async fn widen(&mut self) {
-        self.note_other_keys();
+    pub(crate) async fn widen(&self) {
         let own = self.stripes();
         let handle = &self.client.worker;
         handle.borrow_mut().count_node_lock(self.client.command);
@@ -321,7 +321,7 @@ impl<N: Node> Unit<N> {
         let state = Rc::clone(&self.state);
         let has_ended = move |worker: &mut Worker<N>| {
             let is_waiting = worker.keyspace().lock_set().wait_for_all_stripes();
-            if state.conflict.borrow().is_interrupted || state.try_widen(worker) {
+            if state.is_interrupted.get() || state.try_widen(worker) {
                 return true;
             }
             // Waiting for another suspended unit may take long, and single commands must not stop
@@ -334,7 +334,7 @@ impl<N: Node> Unit<N> {
             }
             false
         };
-        until(handle, has_ended).await;
+        self.wait_for(until(handle, has_ended)).await;
     }
 
     /// Runs a command such as INFO or FLUSHALL as part of the unit, which must hold what it needs.
@@ -350,13 +350,14 @@ impl<N: Node> Unit<N> {
             return node_commands::run(client, which, command).await;
         }
         self.keep_stripes();
-        self.note_other_keys();
         match &*self.state.locks.borrow() {
             Some(Locks::Stripes(guard, _)) => client.run_inside(guard),
             _ => unreachable!("a command that concerns the node has all stripes"),
         }
-        // The command may change the subscriptions, or the settings of events.
-        self.send_effects_early();
+        // Only such a command may change the subscriptions, or the settings of events.
+        if Progress::after(command.spec) == Progress::Unrepeatable {
+            self.send_effects_early();
+        }
         self.state.runs_node_command.set(true);
         let reply = node_commands::run(client, which, command).await;
         self.state.runs_node_command.set(false);
@@ -391,19 +392,5 @@ impl<N: Node> Unit<N> {
                 }
             }
         }
-    }
-
-    /// Ends a unit that cannot continue, and has no writes left. Fails if it may not start again.
-    pub(crate) fn abandon(self, lost: &mut LostAttempts) -> Result<(), Error> {
-        let has_yielded = self.is_interrupted() || self.reads_copies();
-        let result = if has_yielded { lost.add(self.progress()) } else { Ok(()) };
-        self.commit();
-        result
-    }
-}
-
-impl<N: Node> Worker<N> {
-    fn has_room_for_copies(&self) -> bool {
-        self.units().all().iter().filter(|unit| unit.reads_copies()).count() < COPYING_UNITS_MAX
     }
 }

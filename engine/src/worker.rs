@@ -15,7 +15,6 @@ use ringfort_store::{Hasher, LockSet, OwnedStripes};
 
 use crate::allowance::{Allowance, SharedFill};
 use crate::background::QueuedWork;
-use crate::conflicts::Units;
 use crate::cron::CronState;
 use crate::defrag::DefragSchedule;
 use crate::locks::StripeWaits;
@@ -25,6 +24,7 @@ use crate::scripts::Scripts;
 use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::tier::{TierCounters, WorkerTier};
+use crate::unit::Units;
 
 /// A handle to the worker that a task runs on.
 pub type WorkerHandle<N> = tasks::Handle<Worker<N>>;
@@ -54,7 +54,7 @@ pub struct Worker<N: Node> {
     /// Whether commands have appended to the replication log in this event loop iteration.
     has_appended: bool,
     stripe_waits: StripeWaits,
-    units: Units<N>,
+    units: Units,
     queued_work: QueuedWork,
     pubsub: PubSub,
     cron: CronState,
@@ -308,11 +308,11 @@ impl<N: Node> Worker<N> {
         self.tier.as_deref_mut()
     }
 
-    pub(crate) fn units(&self) -> &Units<N> {
+    pub(crate) fn units(&self) -> &Units {
         &self.units
     }
 
-    pub(crate) fn units_mut(&mut self) -> &mut Units<N> {
+    pub(crate) fn units_mut(&mut self) -> &mut Units {
         &mut self.units
     }
 

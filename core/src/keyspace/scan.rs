@@ -14,6 +14,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
 use ringfort_resp::text::glob::{self, Case};
 use ringfort_resp::text::number;
+use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, EntryRef};
 
 use crate::clients::watch::Presence;
@@ -181,17 +182,18 @@ pub fn scan_part(
     }
 }
 
-/// KEYS: calls `found` for each live key of this worker that matches `pattern`. Costs one pattern
+/// KEYS: calls `found` for each live key in `stripes` that matches `pattern`. Costs one pattern
 /// match per key, and does not yield.
 pub fn keys_part(
     keyspace: &Keyspace,
     database: usize,
+    stripes: &NumberSet,
     now: i64,
     pattern: &[u8],
     mut found: impl FnMut(&[u8]),
 ) {
     let all = pattern == b"*";
-    keyspace.databases[database].for_each(|entry| {
+    keyspace.databases[database].for_each_in(stripes, |entry| {
         let shown = all || glob::matches(pattern, entry.key(), Case::Sensitive);
         if shown && entry.expire_at().is_none_or(|at| now <= at) {
             found(entry.key());
@@ -391,7 +393,7 @@ mod tests {
             keyspace_with(20, |number| if number < 5 { Expiry::At(1) } else { Expiry::Clear });
         let count = |pattern: &[u8]| {
             let mut count = 0;
-            keys_part(&keyspace, 0, 10, pattern, |_| count += 1);
+            keys_part(&keyspace, 0, &NumberSet::FULL, 10, pattern, |_| count += 1);
             count
         };
         assert_eq!(count(b"*"), 15);

@@ -304,8 +304,7 @@ pub struct Keyspace {
     /// this flag, and the worker's maintenance clears it and logs the warning.
     pub has_uncertain_float: bool,
     pub insertions: Insertions,
-    /// Whether this is the private key space of a long command, whose handler runs a second time, or
-    /// of a unit that reads copies.
+    /// Whether this is the private key space of a long command, whose handler runs a second time.
     pub is_private: bool,
 }
 

@@ -28,6 +28,7 @@ use crate::Fingerprint;
 use crate::Hasher;
 use crate::Key;
 use crate::counters::DatabaseTotals;
+use crate::number_set::NumberSet;
 use crate::random::below;
 
 /// How a write changes the key's expiry time.
@@ -771,6 +772,13 @@ impl Database {
     /// Visits all entries of the owned stripes.
     pub fn for_each<'a>(&'a self, mut f: impl FnMut(EntryRef<'a>)) {
         for stripe in self.stripes.own_filled() {
+            stripe.tables.iter().for_each(|table| table.for_each(&mut f));
+        }
+    }
+
+    /// Visits all entries of `stripes`, which must be locked.
+    pub fn for_each_in<'a>(&'a self, stripes: &NumberSet, mut f: impl FnMut(EntryRef<'a>)) {
+        for stripe in stripes.iter().filter_map(|stripe| self.stripes.filled(stripe)) {
             stripe.tables.iter().for_each(|table| table.for_each(&mut f));
         }
     }

@@ -311,7 +311,7 @@ impl<R> Round<R> {
         has_obstacle && !locks.is_any_parked(&place.stripes)
     }
 
-    /// Keeps a request that [would fail too](Round::would_fail_too).
+    /// Keeps a request without an attempt, for example if it [would fail too](Round::would_fail_too).
     pub fn keep_untried(&mut self, request: R, place: Place) {
         self.still_waiting.push((request, place));
     }

@@ -8,7 +8,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::Handle;
 use ringfort_server::conditions::until;
 use ringfort_server::holds::Actions;
-use ringfort_server::tasks::{next_iteration, on_all_workers, on_worker, tasks_on_all_workers};
+use ringfort_server::tasks::{on_all_workers, on_worker};
 use ringfort_store::lock_queue::RequestKind;
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Exclusive, KeySet};
@@ -29,7 +29,7 @@ pub struct TaskGuard {
     parked: Option<ParkedStripes>,
 }
 
-/// Locks the stripes for the node's own work, which waits only for units that have written.
+/// Locks the stripes for the node's own work.
 pub async fn lock<W: KeyAccess>(worker: &Handle<W>, stripes: NumberSet) -> TaskGuard {
     lock_for(worker, stripes, Requester::Node).await
 }
@@ -77,16 +77,6 @@ pub(crate) async fn lock_or_refuse<N: Node>(
     let (grant, granted) = oneshot::channel();
     worker.borrow_mut().enqueue(Request::Task { grant, requester }, stripes, RequestKind::Plain);
     granted.await.expect("the worker keeps a request until it is answered")
-}
-
-/// Waits until every worker has retried its waiting requests. Each has then either got its locks, or
-/// is protected by a reservation if it has waited long enough for one.
-pub(crate) async fn waiting_requests_retried<N: Node>(worker: &WorkerHandle<N>) {
-    let retry = |worker: WorkerHandle<N>| async move {
-        worker.borrow_mut().wake_lock_queue();
-        next_iteration().await;
-    };
-    tasks_on_all_workers(worker, retry).await;
 }
 
 /// Locks `stripes`, runs the write `work` and unlocks them, for writes that no pause check

@@ -70,8 +70,13 @@ impl<N: Node> Worker<N> {
     pub(crate) fn hold_message(&mut self, command: &Command, database: usize) -> usize {
         let channel = &command.args[1];
         let directory = self.pubsub().directory();
-        let (audience, guard) =
+        let (mut audience, guard) =
             directory.count(self.server().id(), published_kind(command), channel);
+        let mut earlier =
+            self.keyspace().events.messages().iter().map(|(_, held)| &held.publication);
+        if earlier.clone().next().is_some_and(|first| first.version != audience.version) {
+            audience = earlier.find_map(|earlier| audience.of_earlier(earlier)).unwrap_or(audience);
+        }
         let is_needed = audience.counted.receivers > 0 || self.is_clustered();
         let publication = audience.address(if is_needed { &command.args[2] } else { b"" }, true);
         let held = directory.hold(guard, publication);

@@ -11,6 +11,7 @@ use ringfort_server::reported_version;
 
 use super::cache::{Digest, Source};
 use super::error::SourceError;
+use super::hints::NodeHints;
 use super::libraries::{Functions, Library};
 use super::loaded::{LibraryTables, LoadedLibraries, check_library_in};
 use crate::node::Node;
@@ -25,6 +26,7 @@ const SUSPENDED_MAX: usize = 4;
 pub struct Scripts {
     all: Vec<Compiled>,
     pub(super) functions: FactReader<Functions>,
+    pub(crate) hints: NodeHints,
     /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
     pub may_debug: bool,
 }

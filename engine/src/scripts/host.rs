@@ -19,7 +19,7 @@ use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{EntryRef, Exclusive, Fingerprint, Refusal, Type};
+use ringfort_store::{Exclusive, Fingerprint};
 
 use super::reports::Reports;
 use super::running::RunningScript;
@@ -33,18 +33,9 @@ use crate::node::Node;
 use crate::worker::Worker;
 
 /// A script's first time slice, in nanoseconds. It is long enough that few scripts become tasks.
-const FIRST_SLICE_NS: u32 = 1_000_000;
-/// Each later time slice. Another client's command waits for up to two of them.
+pub const FIRST_SLICE_NS: u32 = 1_000_000;
+/// The shortest later time slice. Another client's command waits for up to two of them.
 pub const SLICE_NS: u32 = 200_000;
-
-/// A script that has locked this many keys one by one locks all stripes instead. That bounds the
-/// memory of its locks, and the time that their table takes to grow.
-const LOCKED_KEYS_MAX: usize = 1 << 20;
-
-/// A script's clock is frozen at its start, but other clients keep writing the keys that it has not
-/// locked yet. Their expiry times or stream IDs could then lie in the script's future. So a key
-/// that it locks more than this long after its start is **late**, and needs further checks.
-const LATE_MS: i64 = 5;
 
 /// A script whose held messages exceed this size locks all stripes, and then sends them.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -66,10 +57,6 @@ pub struct ScriptState {
     pub has_written: bool,
     /// What the script and its transaction have done so far.
     pub done: Progress,
-    /// Whether it has used more than its declared keys.
-    pub has_other_keys: bool,
-    /// Whether its unit has given up its locks.
-    pub reads_copies: bool,
     /// See [`Unit::first_stripes`](crate::unit::Unit::first_stripes).
     pub first_stripes: Option<NumberSet>,
     /// The slots outside those stripes that it has used, and whose handover therefore waits for it.
@@ -87,7 +74,8 @@ pub struct ScriptState {
     /// in one slot. `None` until there is a key.
     pub slot: Option<Slot>,
     pub(crate) time: FrozenTime,
-    /// When the current time slice ends.
+    /// The length of the current or next time slice, and when the current one ends.
+    pub slice_ns: u32,
     pub slice_ends: Ticks,
     /// The undo log for rolling back the script's writes. `None` if the script or its transaction
     /// holds all stripes or is [`Exclusive`].
@@ -98,14 +86,9 @@ pub struct ScriptState {
     pub uses_copied_library: bool,
     /// Set while the script is being aborted and rolled back.
     pub restart: Option<Restart>,
-    /// The undeclared keys that it has used while it held whole stripes. `None` once it has called
-    /// a command that concerns the whole node.
+    /// The undeclared keys that it has used while it held whole stripes. `None` if it needs the
+    /// whole node.
     pub other_keys: Option<Vec<Fingerprint>>,
-    /// Whether it has read a key that it has locked [late](LATE_MS). It must then not write,
-    /// because its expiry times would be too early.
-    pub has_late_keys: bool,
-    /// Whether an undeclared key that it has used [depends on the time](has_times).
-    pub has_timed_keys: bool,
     /// The index of the declared key that it has used last.
     pub last_key: usize,
     /// The suspended script's request to its task.
@@ -119,12 +102,6 @@ pub struct ScriptState {
 }
 
 impl ScriptState {
-    /// Returns the length of the script's current or next time slice.
-    #[inline]
-    pub(super) fn slice_ns(&self) -> u32 {
-        if self.running.is_none() { FIRST_SLICE_NS } else { SLICE_NS }
-    }
-
     /// Whether a write that does not fit may still fail, as it would outside a script.
     fn may_fail_for_size(&self) -> bool {
         let allows_oom = self.flags.is_some_and(|flags| flags.contains(FunctionFlags::ALLOW_OOM));
@@ -144,7 +121,7 @@ impl ScriptState {
 /// The locks that a script lacked, and must wait for before it starts again.
 #[derive(Clone, Copy)]
 pub enum Restart {
-    /// The stripes of undeclared keys that were locked, or that it has needed too [late](LATE_MS).
+    /// The stripes of undeclared keys that were locked.
     Keys(NumberSet),
     Exclusive,
     /// It needs the whole node, or has been interrupted.
@@ -176,11 +153,6 @@ pub struct ScriptHost<'t, N: Node> {
     pub narrowed: Option<&'t LockedKeys>,
 }
 
-/// Whether reading `entry` may reveal or depend on the time.
-fn has_times(entry: EntryRef) -> bool {
-    entry.expires() || entry.next_field_expiry().is_some() || entry.value_type() == Type::Stream
-}
-
 /// Why a script's command has not run.
 enum NotRun {
     /// It could not be rolled back, and another unit is exclusive.
@@ -206,7 +178,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 !command.has_pattern_keys() && command.keys().all(is_declared)
             }
             (Handler::Node(_), _) => match command.needs() {
-                Needs::Channel => !self.progress.reads_copies && !self.has_many_messages(),
+                Needs::Channel => !self.has_many_messages(),
                 needs => needs == Needs::Nothing,
             },
             (Handler::Session(_) | Handler::Script(_) | Handler::Container, _) => true,
@@ -217,19 +189,19 @@ impl<N: Node> ScriptHost<'_, N> {
         self.worker.keyspace().events.message_bytes() > MESSAGE_BYTES_MAX
     }
 
-    /// Locks the undeclared keys of `command`, or else returns how the script continues.
+    /// Locks what `command` needs beyond the declared keys, or else returns how the script continues.
     fn lock_more(&mut self, command: &Command) -> Result<(), HostCallStatus> {
-        if self.progress.reads_copies || self.progress.undo.is_some() && self.has_lost_slot(command)
-        {
-            return Err(self.restart(Restart::AllStripes));
-        }
-        self.progress.has_other_keys = true;
         let worker = &mut *self.worker;
         let holds_node = self.progress.undo.is_none() && worker.keyspace().lock_set().holds_node();
-        if matches!(command.spec.handler, Handler::Node(_)) || command.has_pattern_keys() {
-            if !holds_node {
-                return Err(self.ask_for_all_stripes());
-            }
+        let needs_node =
+            matches!(command.spec.handler, Handler::Node(_)) || command.has_pattern_keys();
+        // While a script was suspended, other clients have written the keys that it has not locked.
+        // Their expiry times and stream IDs could lie in the script's future.
+        if !holds_node && (needs_node || self.narrowed.is_some()) {
+            worker.scripts_mut().hints.add(self.script);
+            return Err(self.restart_or_widen(Restart::AllStripes));
+        }
+        if needs_node {
             self.progress.other_keys = None;
             if command.spec.needs == Needs::Channel {
                 self.progress.asked = Some(Asked::SendMessages);
@@ -239,53 +211,16 @@ impl<N: Node> ScriptHost<'_, N> {
         }
         if !holds_node {
             let stripes = worker.stripes_of(command);
-            let locked =
-                worker.add_keys(&stripes, command.keys(), self.narrowed.map(|own| own.id()));
-            match locked {
-                // The stripes' holders never wait, so spinning is brief. A script that has just
-                // begun is cheaper to roll back than to suspend.
-                Err(Refusal::Busy | Refusal::Parked)
-                    if self.narrowed.is_some() || self.progress.undo.is_none() =>
-                {
-                    return Err(HostCallStatus::Again);
-                }
-                Ok(()) if !worker.is_kept_for_blocked(&stripes) => {}
-                Ok(()) | Err(_) => return Err(self.restart_or_widen(Restart::Keys(stripes))),
-            }
-        }
-        let keyspace = worker.keyspace();
-        let CommandContext { database, now, .. } = self.progress.context;
-        self.progress.has_timed_keys |= command.spec.name.starts_with("object");
-        let mut fingerprints = Vec::new();
-        for key in command.keys().map(|name| keyspace.hasher.key(name)) {
-            if !self.progress.has_timed_keys {
-                self.progress.has_timed_keys =
-                    keyspace.databases[database].get(&key).is_some_and(has_times);
-            }
-            match (self.narrowed, &mut self.progress.other_keys) {
-                (Some(_), _) => fingerprints.push(key.fingerprint()),
-                (None, Some(other_keys)) => other_keys.push(key.fingerprint()),
-                (None, None) => {}
-            }
-        }
-        let Some(own) = self.narrowed else { return Ok(()) };
-        if worker.server().now().wall_ms > now + LATE_MS {
-            // Even a missing key can reveal the time, if it has expired after one of the others.
-            let has_time = |name| {
-                let key = keyspace.hasher.key(name);
-                keyspace.databases.iter().any(|database| database.get(&key).is_some_and(has_times))
-            };
-            if self.progress.has_written
-                || self.progress.has_timed_keys
-                || !self.progress.has_late_keys && self.keys.iter().any(has_time)
-            {
-                let stripes = worker.stripes_of(command);
+            let is_locked = worker.add_keys(&stripes, command.keys()).is_ok();
+            if !is_locked || worker.is_kept_for_blocked(&stripes) {
                 return Err(self.restart_or_widen(Restart::Keys(stripes)));
             }
-            self.progress.has_late_keys = true;
         }
-        let count = keyspace.lock_set().lock_more_keys(own.id(), &fingerprints);
-        if count > LOCKED_KEYS_MAX { Err(self.ask_for_all_stripes()) } else { Ok(()) }
+        if let Some(other_keys) = &mut self.progress.other_keys {
+            let hasher = &self.worker.keyspace().hasher;
+            other_keys.extend(command.keys().map(|name| hasher.key(name).fingerprint()));
+        }
+        Ok(())
     }
 
     /// Whether an undeclared key of `command` is in a slot that has been handed over while the
@@ -313,14 +248,9 @@ impl<N: Node> ScriptHost<'_, N> {
         progress.redirection.is_some()
     }
 
-    fn ask_for_all_stripes(&mut self) -> HostCallStatus {
-        self.restart_or_widen(Restart::AllStripes)
-    }
-
     /// Restarts the script, or has it wait for all stripes if it cannot be rolled back.
     fn restart_or_widen(&mut self, restart: Restart) -> HostCallStatus {
-        self.progress.has_late_keys = false;
-        if self.progress.undo.is_some() || self.progress.reads_copies {
+        if self.progress.undo.is_some() {
             return self.restart(restart);
         }
         self.progress.asked = Some(Asked::AllStripes);
@@ -499,6 +429,12 @@ impl<N: Node> ScriptHost<'_, N> {
             Handler::Session(SessionCommand::Time) => {
                 progress.time.reply(&mut Reply::new(reply, protocol));
             }
+            Handler::Session(SessionCommand::Ping) if args.len() == 1 => {
+                Reply::new(reply, protocol).simple("PONG");
+            }
+            Handler::Session(SessionCommand::Ping | SessionCommand::Echo) if args.len() == 2 => {
+                Reply::new(reply, protocol).bulk(&args[1]);
+            }
             Handler::Node(_) if command.spec.needs == Needs::Channel => {
                 progress.done = progress.done.max(Progress::Unrepeatable);
                 progress.undo.iter_mut().for_each(|undo| undo.note_effect(worker));
@@ -533,11 +469,6 @@ impl<N: Node> ScriptHost<'_, N> {
             && let Err(status) = self.lock_more(command)
         {
             return status;
-        }
-        if (self.progress.has_late_keys || self.progress.reads_copies)
-            && found.is_some_and(|command| command.spec.flags.contains(Flags::WRITE))
-        {
-            return self.ask_for_all_stripes();
         }
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
@@ -614,7 +545,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
     fn tick(&mut self) -> TickAction {
         // In a simulation, a short loop is enough for a script to outlast its time slice.
         #[cfg(feature = "simulation")]
-        ringfort_net::simulation::advance_us((self.progress.slice_ns() / 2000).into());
+        ringfort_net::simulation::advance_us((self.progress.slice_ns / 2000).into());
         let progress = &self.progress;
         if progress.restart.is_some() || progress.redirection.is_some() {
             return TickAction::End("Script is being aborted".to_owned());

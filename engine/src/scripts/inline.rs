@@ -22,7 +22,6 @@ pub struct InlineScripts {
     progress: Progress,
     /// Their undeclared keys. `None` if one has used the whole node.
     other_keys: Option<Vec<Fingerprint>>,
-    has_other_keys: bool,
     /// The last one, if it has yielded.
     suspended: Option<ScriptRun>,
 }
@@ -34,7 +33,6 @@ impl InlineScripts {
             is_out_of_memory,
             progress: Progress::Repeatable,
             other_keys: Some(Vec::new()),
-            has_other_keys: false,
             suspended: None,
         }
     }
@@ -75,7 +73,6 @@ impl InlineScripts {
             worker.server().complete_acl_log_entries(connection);
         }
         self.progress = self.progress.max(run.progress.done);
-        self.has_other_keys |= run.progress.has_other_keys;
         match (&mut self.other_keys, &mut run.progress.other_keys) {
             (Some(all), Some(own)) => all.append(own),
             _ => self.other_keys = None,
@@ -102,9 +99,6 @@ impl InlineScripts {
         unit.note_progress(self.progress);
         if self.progress == Progress::Written {
             unit.client.note_write();
-        }
-        if self.has_other_keys {
-            unit.note_other_keys();
         }
     }
 

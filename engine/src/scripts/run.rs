@@ -4,13 +4,11 @@
 //!    locks other keys as it uses them.
 //! 2. If it needs a key that it cannot lock now, it is rolled back ([`undo`](super::undo)), waits
 //!    for that key and starts again. If it needs the whole node, or keeps failing, it starts again
-//!    with all stripes locked.
+//!    with all stripes locked, and its next calls begin that way ([`hints`](super::hints)).
 //! 3. A script that runs for longer than a time slice becomes a task ([`Unit`]). It yields after
 //!    each slice, so that its worker can serve other connections.
 //! 4. That task also runs the commands that are long, involve other workers or need the client's
 //!    connection, while the script is suspended.
-
-use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_commands::table::{
     Command, Handler, NodeCommand, OwnedCommand, ScriptCommand, SearchCommand, SessionCommand,
@@ -20,7 +18,6 @@ use ringfort_net::Ticks;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
-use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, Flow, Role, Service};
 use ringfort_store::number_set::NumberSet;
 
@@ -28,9 +25,9 @@ use super::host::{Asked, DeferredCommand, Restart, SLICE_NS};
 use super::reports::ReportCounts;
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::client::Client;
-use crate::conflicts::LostAttempts;
+use crate::conflicts::{INTERRUPTED, Progress};
 use crate::execute::CommandContext;
-use crate::locks::{Locked, all_stripes, any_own_stripe};
+use crate::locks::{Locked, TaskGuard, all_stripes, any_own_stripe};
 use crate::long_commands::run_in_unit;
 use crate::node::Node;
 use crate::unit::{Locks, Unit};
@@ -44,27 +41,16 @@ struct Attempt {
     out_of_memory: bool,
     /// The monitor lines and statistics of earlier attempts, which must not be reported twice.
     published: ReportCounts,
-    lost: LostAttempts,
-    restart: Restart,
 }
 
 impl Attempt {
     fn new(which: ScriptCommand, out_of_memory: bool) -> Attempt {
-        Attempt {
-            which,
-            out_of_memory,
-            published: ReportCounts::default(),
-            lost: LostAttempts::default(),
-            restart: Restart::AllStripes,
-        }
+        Attempt { which, out_of_memory, published: ReportCounts::default() }
     }
 }
 
-/// The end of an attempt that has left no writes.
-pub(super) struct RolledBack {
-    published: ReportCounts,
-    restart: Restart,
-}
+/// The end of an attempt that has left no writes, with the reports that it has published.
+pub(super) struct RolledBack(ReportCounts);
 
 /// The end of a script that need not start again.
 pub struct Ended {
@@ -118,7 +104,8 @@ pub fn start<N: Node>(
     let out_of_memory = worker.make_room_if(caller, |worker| worker.may_write(command)).is_err();
     let mut attempt = Attempt::new(which, out_of_memory);
     // On a single worker, locking all stripes costs nothing and spares the script its undo log.
-    let is_exclusive = worker.keyspace().lock_set().has_everything();
+    let is_hinted = worker.scripts().hints.has(command);
+    let is_exclusive = is_hinted || worker.keyspace().lock_set().has_everything();
     if !is_exclusive && worker.scripts().is_full() {
         // All interpreters are in use. Locking all stripes waits for the suspended scripts.
         worker.server_mut().feed_monitors(connection, command);
@@ -156,6 +143,12 @@ pub fn start<N: Node>(
         Err(error) => return locked.fail(connection, command, error),
     };
 
+    if is_hinted {
+        locked.scripts_mut().hints.count_call(command);
+        locked.count_node_lock(command.spec.name);
+        run.progress.other_keys = None;
+    }
+
     let mut effects = Effects::default();
     let outcome = locked.record(&mut effects, |worker| worker.step(&mut run, command, None));
     if run.progress.was_denied {
@@ -186,11 +179,12 @@ pub fn start<N: Node>(
         }
         SliceOutcome::Yielded => {
             attempt.published = run.progress.reports.published();
-            let locks = keep_locks(locked, &mut run, command, is_exclusive);
+            let locks = match is_hinted {
+                true => Locks::Stripes(TaskGuard::park(locked, all_stripes()), None),
+                false => keep_locks(locked, &mut run, command, is_exclusive),
+            };
             let command = OwnedCommand::from(*command);
-            // Messages that the script publishes to its own client follow its reply.
-            connection.hold_pushes();
-            worker.start_task(index, connection, move |client| {
+            worker.start_unit(index, connection, move |client| {
                 *client.effects() = effects;
                 continue_in_task(client, locks, run, command, attempt)
             })
@@ -213,9 +207,10 @@ fn keep_locks<N: Node>(
     command: &Command,
     has_all_stripes: bool,
 ) -> Locks {
-    if has_all_stripes && !run.allow_restart() {
+    if has_all_stripes && !run.stays_within_keys() {
+        run.progress.other_keys = None;
+    } else if has_all_stripes && !run.allow_restart() {
         run.progress.exclusive = Some(locked.exclusive_with_all_stripes());
-        run.progress.other_keys.take_if(|other_keys| !other_keys.is_empty());
     }
     let keys = run.progress.other_keys.as_mut().map(|other_keys| {
         let mut keys = locked.key_set(command.keys());
@@ -233,8 +228,7 @@ async fn continue_in_task<N: Node>(
     command: OwnedCommand,
     mut attempt: Attempt,
 ) -> Vec<u8> {
-    let mut unit = Unit::new(&client, locks);
-    unit.allow_yielding(Some(command.get().keys()), attempt.lost);
+    let mut unit = Unit::new(&client, locks, Progress::Repeatable);
     let ended = finish(&mut unit, run, &command.get(), SliceOutcome::Yielded).await;
     match end_attempt(unit, ended, &command.get(), &mut attempt) {
         Some(reply) => reply,
@@ -252,8 +246,7 @@ fn restart_in_task<N: Node>(
     attempt: Attempt,
 ) -> Flow {
     let command = OwnedCommand::from(*command);
-    connection.hold_pushes();
-    worker.start_task(index, connection, |client| run_again(client, command, attempt))
+    worker.start_unit(index, connection, |client| run_again(client, command, attempt))
 }
 
 /// Ends the unit of a script, and returns its reply, or `None` if it must start again.
@@ -269,21 +262,22 @@ fn end_attempt<N: Node>(
             unit.commit();
             Some(client.uncommitted_error().unwrap_or(ended.reply))
         }
-        Err(RolledBack { published, restart }) => {
+        Err(RolledBack(published)) => {
             attempt.published = published;
-            attempt.restart = restart;
-            let error = unit.abandon(&mut attempt.lost).err()?;
+            let is_interrupted = unit.is_interrupted();
+            unit.commit();
+            if !is_interrupted {
+                return None;
+            }
             let worker = &client.worker;
             worker.borrow_mut().server_mut().clock_mut().start_timing();
             worker.borrow_mut().count_command(command, client.id, true);
-            Some(client.error(error))
+            Some(client.error(INTERRUPTED))
         }
     }
 }
 
-/// Runs a script again, and returns its reply. Locking all stripes stops the node, and even a short
-/// script is suspended if its thread is preempted. So a script that has only failed to lock a key
-/// gets one more attempt without all stripes.
+/// Runs a script again with all stripes locked, and returns its reply.
 async fn run_again<N: Node>(
     mut client: Client<N>,
     command: OwnedCommand,
@@ -291,41 +285,31 @@ async fn run_again<N: Node>(
 ) -> Vec<u8> {
     let command = &command.get();
     client.worker.borrow_mut().stats_mut().transactions += 1;
-    let mut stripes = match attempt.restart {
-        Restart::Keys(more) if !attempt.lost.any() => {
-            client.worker.borrow().stripes_of_script(command).union(more)
-        }
-        _ => all_stripes(),
-    };
+    // A script that has only waited too long for its locks may still narrow them.
+    let mut needs_node = client.worker.borrow().scripts().hints.has(command);
     loop {
-        let locked =
-            match client.enter_again(stripes, std::iter::once(*command), attempt.lost).await {
-                Ok(locked) => locked,
-                Err(error) => return client.error(error),
-            };
+        let locked = match client.enter_again(std::iter::once(*command)).await {
+            Ok(locked) => locked,
+            Err(error) => return client.error(error),
+        };
         // Other commands ran while the script waited, and its time must not be earlier than theirs.
         let now = client.worker.borrow().server().now().wall_ms;
         client.now = now;
         client.renew_user();
         client.hold_later_pushes();
-        let is_exclusive = stripes == all_stripes();
-        let keys = client.worker.borrow().key_set(command.keys());
-        let mut unit = Unit::new(&client, Locks::Stripes(locked, Some(keys)));
-        match is_exclusive {
-            true => unit.keep_exclusive(Some(client.worker.borrow().exclusive_with_all_stripes())),
-            false => unit.narrow(),
-        }
-        unit.allow_yielding(Some(command.keys()), attempt.lost);
-        let ended = run_in_task(&mut unit, command, attempt, is_exclusive).await;
+        let keys = (!needs_node).then(|| client.worker.borrow().key_set(command.keys()));
+        let mut unit = Unit::new(&client, Locks::Stripes(locked, keys), Progress::Repeatable);
+        unit.keep_exclusive(Some(client.worker.borrow().exclusive_with_all_stripes()));
+        let ended = run_in_task(&mut unit, command, attempt).await;
         if let Some(reply) = end_attempt(unit, ended, command, &mut attempt) {
             return reply;
         }
-        stripes = all_stripes();
+        needs_node = true;
     }
 }
 
-/// Runs a script inside a transaction. Returns `None` if the transaction cannot continue, because
-/// it has yielded to the node's work. `out_of_memory` says whether the node stayed over `maxmemory`
+/// Runs a script inside a transaction. Returns `None` if the transaction is interrupted, or must
+/// start again with all stripes. `out_of_memory` says whether the node stayed over `maxmemory`
 /// after evicting.
 pub async fn run_inside<N: Node>(
     unit: &mut Unit<N>,
@@ -334,20 +318,14 @@ pub async fn run_inside<N: Node>(
     out_of_memory: bool,
 ) -> Option<Ended> {
     let attempt = Attempt::new(which, out_of_memory);
-    run_in_task(unit, command, attempt, true).await.ok()
+    run_in_task(unit, command, attempt).await.ok()
 }
 
 async fn run_in_task<N: Node>(
     unit: &mut Unit<N>,
     command: &Command<'_>,
-    Attempt { which, out_of_memory, published, .. }: Attempt,
-    is_exclusive: bool,
+    Attempt { which, out_of_memory, published }: Attempt,
 ) -> Result<Ended, RolledBack> {
-    let not_begun = RolledBack { published, restart: Restart::AllStripes };
-    // Functions and cached scripts may have changed since the unit unlocked.
-    if unit.reads_copies() && !matches!(which, ScriptCommand::Eval) {
-        return Err(not_begun);
-    }
     let client = &unit.client;
     let request = Request {
         which,
@@ -355,15 +333,14 @@ async fn run_in_task<N: Node>(
         context: client.context(),
         user: client.restricted_user(),
         admission: client.admission.as_ref(),
-        is_exclusive,
+        is_exclusive: true,
         wants_exclusive: false,
         out_of_memory,
     };
     // The wait for the locks is not part of a refused script's duration.
     client.worker.borrow_mut().server_mut().clock_mut().start_timing();
     let mut run = match unit.with(|worker| worker.begin_script(&request)) {
-        Ok(Some(run)) => run,
-        Ok(None) => return Err(not_begun),
+        Ok(run) => run.expect("the unit is exclusive"),
         Err(error) => {
             client.worker.borrow_mut().count_refused_script(command, client.context(), &error);
             return Ok(Ended { reply: client.error(error), is_killed: false });
@@ -381,38 +358,38 @@ fn step<N: Node>(unit: &mut Unit<N>, run: &mut ScriptRun, command: &Command) -> 
     if unit.is_interrupted() {
         progress.restart = Some(Restart::AllStripes);
     }
-    progress.reads_copies = unit.reads_copies();
     progress.first_stripes = unit.first_stripes();
-    if progress.reads_copies {
-        progress.undo = None;
-    }
     let worker = &unit.client.worker;
     let outcome =
         unit.record(&mut worker.borrow_mut(), |worker, keys| worker.step(run, command, keys));
     if !run.stays_within_keys() {
-        // A script that cannot restart would soon have to wait for all stripes again, so the unit
-        // keeps those that it holds.
+        // The script would soon need all stripes again, so the unit keeps those that it holds.
         run.progress.other_keys = None;
         unit.keep_stripes();
     }
     outcome
 }
 
-/// Tells `unit` what its script has done, which decides how it yields to the node's work.
+/// Tells `unit` what its script has done.
 fn report<N: Node>(unit: &Unit<N>, run: &mut ScriptRun) {
     unit.keep_exclusive(run.progress.exclusive.take());
     unit.note_progress(run.progress.done);
-    if run.progress.has_other_keys {
-        unit.note_other_keys();
-    }
 }
 
-/// Awaits `other_work`, which does not count towards `busy-reply-threshold`.
-async fn wait_for(run: &ScriptRun, other_work: impl Future<Output = ()>) {
-    let since = Ticks::now();
-    other_work.await;
-    if let Some(running) = &run.progress.running {
-        running.waited_ns.fetch_add(Ticks::now().since_ns(since), Relaxed);
+/// Registers a script that is about to wait, with the stripes that its unit holds.
+fn announce<N: Node>(unit: &Unit<N>, run: &mut ScriptRun, command: &Command) {
+    let stripes = unit.stripes();
+    unit.client.worker.borrow_mut().announce(run, &command.args, stripes, unit.take_waited_ns());
+}
+
+/// Gets all stripes for a script without an undo log. Its clock is frozen, so a wait for another
+/// suspended unit would shorten its TTLs. A unit that has only read therefore starts again instead.
+async fn widen<N: Node>(unit: &Unit<N>, run: &mut ScriptRun) {
+    let must_wait = unit.client.worker.borrow().keyspace().lock_set().key_lock_count() > 1;
+    if must_wait && unit.progress() == Progress::Repeatable {
+        run.progress.restart = Some(Restart::AllStripes);
+    } else {
+        unit.widen().await;
     }
 }
 
@@ -424,11 +401,6 @@ pub(super) async fn finish<N: Node>(
     mut outcome: SliceOutcome,
 ) -> Result<Ended, RolledBack> {
     let worker = unit.client.worker.clone();
-    let narrow = |unit: &mut Unit<N>, run: &mut ScriptRun| {
-        unit.narrow();
-        let stripes = unit.stripes();
-        worker.borrow_mut().announce(run, &command.args, stripes);
-    };
     let mut iteration_began = Ticks::now();
     report(unit, &mut run);
     while matches!(outcome, SliceOutcome::Yielded) {
@@ -436,27 +408,29 @@ pub(super) async fn finish<N: Node>(
         let is_slice_over = asked.is_none();
         match asked {
             None => {}
-            Some(Asked::AllStripes) => wait_for(&run, unit.widen()).await,
+            Some(Asked::AllStripes) => widen(unit, &mut run).await,
             Some(Asked::SendMessages) => {
                 unit.send_effects_early();
                 let has_room = |worker: &mut Worker<N>| !worker.is_publishing_backlogged();
-                wait_for(&run, until(&worker, has_room)).await;
+                unit.wait_for(until(&worker, has_room)).await;
             }
             Some(Asked::Command(asked)) => {
                 if matches!(asked.command.spec.handler, Handler::Keys(_)) {
-                    narrow(unit, &mut run);
+                    unit.narrow();
+                    announce(unit, &mut run, command);
                 } else if is_query(asked.command.spec.handler) {
                     // SCRIPT KILL must find the script while it waits.
-                    worker.borrow_mut().announce(&mut run, &command.args, all_stripes());
+                    announce(unit, &mut run, command);
                 }
                 run.progress.answer = answer(unit, &mut run, asked).await;
             }
         }
         // A reply may be immediate, so a script that calls only such commands would otherwise never
         // yield.
-        if is_slice_over || Ticks::now().since_ns(iteration_began) > SLICE_NS.into() {
-            narrow(unit, &mut run);
-            wait_for(&run, next_iteration()).await;
+        if is_slice_over || Ticks::now().since_ns(iteration_began) > run.progress.slice_ns.into() {
+            unit.narrow();
+            announce(unit, &mut run, command);
+            run.progress.slice_ns = SLICE_NS.max(unit.end_slice().await as u32);
             iteration_began = Ticks::now();
         }
         outcome = step(unit, &mut run, command);
@@ -476,10 +450,7 @@ pub(super) async fn finish<N: Node>(
                 run.progress.running.as_ref().is_some_and(|running| running.is_killed());
             Ok(Ended { reply: outcome.reply, is_killed })
         }
-        SliceOutcome::Restart(restart) => {
-            unit.note_rollback(run.progress.done);
-            Err(RolledBack { published: run.progress.reports.published(), restart })
-        }
+        SliceOutcome::Restart(_) => Err(RolledBack(run.progress.reports.published())),
         SliceOutcome::Yielded => unreachable!("the loop has ended"),
     };
     worker.finish_script(run);

@@ -35,7 +35,7 @@ pub struct RunningScript {
     pub started_ms: u64,
     /// The time since then for which the script has waited for other work, in nanoseconds.
     pub waited_ns: AtomicU64,
-    /// The stripes that the script has locked. It has none once it reads copies.
+    /// The stripes that the script has locked.
     pub stripes: Mutex<NumberSet>,
     /// The script came from this node's primary and cannot be killed.
     pub by_primary: bool,
@@ -80,13 +80,9 @@ impl RunningScript {
         now_ms.saturating_sub(self.started_ms + self.waited_ns.load(Relaxed) / 1_000_000)
     }
 
-    pub fn has_locks(&self) -> bool {
-        !lock(&self.stripes).is_empty()
-    }
-
     /// Whether clients that need the script's stripes get BUSY.
     fn refuses_waiters(&self) -> bool {
-        self.is_busy.load(Relaxed) && self.has_locks()
+        self.is_busy.load(Relaxed)
     }
 
     /// Returns the BUSY error for clients that need this script's stripes.
@@ -139,7 +135,7 @@ impl<N: Node> Worker<N> {
     pub fn is_exclusive_script_killed(&self) -> bool {
         let all = lock(&self.shared().running);
         all.iter().any(|running| running.is_killed() && *lock(&running.stripes) == all_stripes())
-            || self.units().all().iter().any(|unit| unit.waits_to_end())
+            || self.units().all().any(|unit| unit.waits_to_end())
     }
 
     /// Unregisters a script that has ended. `ended` is `None` if it was never registered.

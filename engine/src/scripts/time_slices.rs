@@ -23,7 +23,7 @@ use ringfort_server::{Role, Scheduler, lock};
 use ringfort_store::number_set::NumberSet;
 
 use super::cache::{Digest, Source, digest, read_digest};
-use super::host::{Restart, ScriptHost, ScriptState};
+use super::host::{FIRST_SLICE_NS, Restart, ScriptHost, ScriptState};
 use super::libraries::Functions;
 use super::loaded::{LibraryTables, LoadedLibraries};
 use super::reports::Reports;
@@ -71,7 +71,7 @@ impl ScriptRun {
     pub(super) fn allow_restart(&mut self) -> bool {
         let progress = &mut self.progress;
         let is_stateless = matches!(self.home, Home::Worker(_));
-        if is_stateless && progress.done == Progress::Repeatable && progress.other_keys.is_some() {
+        if is_stateless && progress.done == Progress::Repeatable {
             progress.undo = Some(Undo::default());
         }
         progress.undo.is_some()
@@ -228,8 +228,6 @@ impl<N: Node> Worker<N> {
             reads_only: reads_only || has(FunctionFlags::NO_WRITES),
             has_written: false,
             done: if is_stateful { Progress::Unrepeatable } else { Progress::Repeatable },
-            has_other_keys: false,
-            reads_copies: false,
             first_stripes: None,
             later_slots: BTreeSet::new(),
             redirection: None,
@@ -238,13 +236,12 @@ impl<N: Node> Worker<N> {
             out_of_memory,
             slot,
             time: FrozenTime::default(),
+            slice_ns: FIRST_SLICE_NS,
             slice_ends: started,
             undo: (!is_exclusive && !wants_exclusive).then(Undo::default),
             uses_copied_library: tables.is_some() && !is_stateful,
             exclusive,
             other_keys: Some(Vec::new()),
-            has_late_keys: false,
-            has_timed_keys: false,
             last_key: 0,
             restart: None,
             asked: None,
@@ -388,7 +385,7 @@ impl<N: Node> Worker<N> {
         let ScriptRun { machine, home, tables, progress, name, .. } = run;
         let count = number::parse_count(command.args.at(2)).expect("the script has begun");
         let keys = command.args.from(3).first(count);
-        progress.slice_ends = Ticks::now().plus_ns(progress.slice_ns());
+        progress.slice_ends = Ticks::now().plus_ns(progress.slice_ns);
         let counters = self.key_counters();
         let outcome = machine.resume(&mut ScriptHost {
             worker: self,
@@ -432,7 +429,14 @@ impl<N: Node> Worker<N> {
 
     /// Registers a script that has run for longer than a time slice, so that SCRIPT KILL finds it.
     /// Once it has run for `busy-reply-threshold`, clients that wait for its stripes get BUSY.
-    pub fn announce(&mut self, run: &mut ScriptRun, args: &Args, stripes: NumberSet) {
+    /// `waited_ns` is the time since the last call that does not count towards that.
+    pub fn announce(
+        &mut self,
+        run: &mut ScriptRun,
+        args: &Args,
+        stripes: NumberSet,
+        waited_ns: u64,
+    ) {
         let running = run.progress.running.get_or_insert_with(|| {
             let elapsed_ms = Ticks::now().since_ns(run.started) / 1_000_000;
             let running = Arc::new(RunningScript {
@@ -452,11 +456,9 @@ impl<N: Node> Worker<N> {
             running
         });
         let running = Arc::clone(running);
-        let before = std::mem::replace(&mut *lock(&running.stripes), stripes);
-        if stripes.is_empty() && !before.is_empty() {
-            running.keeps_from_ms.store(i64::MAX, Relaxed);
-            self.update_script_holds();
-        } else if !stripes.is_empty() && run.progress.undo.is_none() {
+        *lock(&running.stripes) = stripes;
+        running.waited_ns.fetch_add(waited_ns, Relaxed);
+        if run.progress.undo.is_none() {
             let earlier_ms = running.keeps_from_ms.swap(run.progress.context.now, Relaxed);
             if earlier_ms == i64::MAX {
                 self.update_script_holds();

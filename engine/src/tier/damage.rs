@@ -108,7 +108,7 @@ async fn name_damaged_keys<N: Node>(
         let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
         let mut cursor = Cursor::START;
         while cursor < Cursor::at_slot(slots.end) {
-            let locked = lock_for(worker, NumberSet::of(stripe), Requester::Scan).await;
+            let locked = lock_for(worker, NumberSet::of(stripe), Requester::Maintenance).await;
             cursor = locked.use_once(worker, |worker| {
                 let keys = &worker.keyspace().databases[database];
                 keys.scan_slots(slots.clone(), cursor, STEP_ENTRIES, |entry| {

@@ -23,7 +23,7 @@ use ringfort_store::{Exclusive, KeySet};
 use super::Contents;
 use crate::admission::{Admission, Permit};
 use crate::client::Client;
-use crate::conflicts::{LostAttempts, Progress};
+use crate::conflicts::Progress;
 use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
 use crate::locks::{TaskGuard, stripes_of_keys};
@@ -68,7 +68,6 @@ pub(super) struct Execution {
     inline_scripts: Option<Box<InlineScripts>>,
     /// The database that was selected when it began.
     database: usize,
-    pub lost: LostAttempts,
     /// The number of commands whose progress its unit knows.
     reported: usize,
     /// The commands that run after all others.
@@ -89,7 +88,7 @@ struct Postponed {
     part: usize,
 }
 
-/// The MONITOR output of a transaction, which is sent at its end.
+/// The MONITOR output of a transaction, which is sent before each of its scripts and at its end.
 struct MonitorFeed {
     label: Box<str>,
     lines: Vec<u8>,
@@ -102,10 +101,25 @@ impl MonitorFeed {
     }
 }
 
-/// Whether the time slice that began at `since` was over when the last command ended.
-pub(super) fn is_time_up<N: Node>(worker: &Worker<N>, since: Ticks) -> bool {
-    let server = worker.server();
-    server.clock().timed_since().since_ns(since) > server.settings().long_command_ns as u64
+/// A transaction's turn on its worker.
+#[derive(Clone, Copy)]
+pub(super) struct TimeSlice {
+    began: Ticks,
+    /// Its length, if that exceeds `long-command-threshold`.
+    earned_ns: u64,
+}
+
+impl TimeSlice {
+    pub fn new(began: Ticks, earned_ns: u64) -> TimeSlice {
+        TimeSlice { began, earned_ns }
+    }
+
+    /// Whether it was over when the last command ended.
+    pub fn is_over<N: Node>(self, worker: &Worker<N>) -> bool {
+        let server = worker.server();
+        let length_ns = self.earned_ns.max(server.settings().long_command_ns as u64);
+        server.clock().timed_since().since_ns(self.began) > length_ns
+    }
 }
 
 impl Execution {
@@ -274,13 +288,11 @@ impl Execution {
         locks: Locks,
         exclusive: Option<Exclusive>,
     ) -> Unit<N> {
-        let unit = Unit::new(client, locks);
+        // The watches end when the transaction begins, so a second attempt would miss a change.
+        let progress =
+            if self.watched.is_empty() { Progress::Repeatable } else { Progress::Unrepeatable };
+        let unit = Unit::new(client, locks, progress);
         unit.keep_exclusive(exclusive);
-        let is_repeatable =
-            |command: Command| Progress::after(command.spec) == Progress::Repeatable;
-        let only_reads_keys = !self.contents.needs_node && self.commands().all(is_repeatable);
-        let keys = only_reads_keys.then(|| self.commands().flat_map(|command| command.keys()));
-        unit.allow_yielding(keys, self.lost);
         self.inline_scripts.iter().for_each(|scripts| scripts.report(&unit));
         self.inline_scripts.take_if(|scripts| !scripts.has_suspended());
         unit
@@ -347,12 +359,12 @@ impl Execution {
     }
 
     /// Like [`Execution::run`], in a task.
-    pub fn resume<N: Node>(&mut self, unit: &mut Unit<N>, since: Ticks) -> Step {
+    pub fn resume<N: Node>(&mut self, unit: &mut Unit<N>, slice: TimeSlice) -> Step {
         let mut client = unit.client.clone();
         let step = client.with_session(|worker, index, connection| {
             let start = connection.reply_buffer().len();
             worker.server_mut().clock_mut().start_timing();
-            let step = unit.enter(worker, |worker| self.run(worker, index, connection, since));
+            let step = unit.enter(worker, |worker| self.run(worker, index, connection, slice));
             self.keep_reply(worker, connection.reply_buffer().split_off(start));
             step
         });
@@ -360,14 +372,14 @@ impl Execution {
         step
     }
 
-    /// Runs commands until the time slice that began at `since` is over, or one needs a task. Their
+    /// Runs commands until the time `slice` is over, or one needs a task. Their
     /// replies stay in the connection's buffer only if the transaction is done.
     pub fn run<N: Node>(
         &mut self,
         worker: &mut Worker<N>,
         index: ConnectionId,
         connection: &mut Connection<N>,
-        since: Ticks,
+        slice: TimeSlice,
     ) -> Step {
         let start = connection.reply_buffer().len();
         if self.is_aborted {
@@ -397,7 +409,7 @@ impl Execution {
                 {
                     continue;
                 }
-                true if !is_time_up(worker, since) => continue,
+                true if !slice.is_over(worker) => continue,
                 true => Step::TimeIsUp,
             };
             self.keep_reply(worker, connection.reply_buffer().split_off(start));
@@ -425,6 +437,12 @@ impl Execution {
                 return true;
             }
         };
+        // A script sends the lines of its own commands, which must follow the earlier ones.
+        let is_script = matches!(command.spec.handler, Handler::Script(_));
+        if is_script && let Some(feed) = &mut self.feed {
+            monitor::write_line(&mut feed.lines, context.database, &feed.label, &command);
+            worker.server_mut().tell_monitors(&std::mem::take(&mut feed.lines));
+        }
         let has_run = match command.spec.handler {
             Handler::Keys(handler) => {
                 let admitted = permit.admit(command, handler, context);
@@ -456,7 +474,7 @@ impl Execution {
                 .is_some_and(|scripts| scripts.run(worker, connection, &command, context)),
             Handler::Node(_) | Handler::Container => false,
         };
-        if let Some(feed) = &mut self.feed {
+        if !is_script && let Some(feed) = &mut self.feed {
             let database = connection.session().database;
             monitor::write_line(&mut feed.lines, database, &feed.label, &command);
         }

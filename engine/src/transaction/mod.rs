@@ -11,7 +11,7 @@
 
 mod execution;
 
-use execution::{Execution, Step};
+use execution::{Execution, Step, TimeSlice};
 use ringfort_commands::table::{Command, Flags, Handler, Needs, NodeCommand, OwnedCommand};
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_net::Ticks;
@@ -19,12 +19,12 @@ use ringfort_resp::error::Error;
 use ringfort_server::access::changes_users;
 use ringfort_server::holds::{self, Cause, FOREVER};
 use ringfort_server::session::Transaction;
-use ringfort_server::tasks::{next_iteration, on_all_workers};
+use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{ConnectionId, Flow, Role, Service, monitor};
 use ringfort_store::number_set::NumberSet;
 
 use crate::client::Client;
-use crate::conflicts::Progress;
+use crate::conflicts::INTERRUPTED;
 use crate::execute::CommandContext;
 use crate::locks::{TaskGuard, all_stripes, any_own_stripe, lock_all, stripes_of_keys};
 use crate::node::Node;
@@ -82,7 +82,9 @@ pub fn exec<N: Node>(
             return worker.reject(connection, command.spec, Error::exec_abort(&error.0));
         }
     }
-    let contents = Contents { is_out_of_memory: room.is_err(), ..contents };
+    let needs_node =
+        contents.needs_node || contents.has_script && follows_hint(worker, commands.clone());
+    let contents = Contents { is_out_of_memory: room.is_err(), needs_node, ..contents };
     let keys = || {
         let named = commands.clone().flat_map(|command| command.keys());
         named.chain(connection.session().watched.keys())
@@ -120,8 +122,9 @@ pub fn exec<N: Node>(
     execution.allow_inline_scripts();
     let started = locked.server().clock().timed_since();
     let mut effects = Effects::default();
+    let slice = TimeSlice::new(started, 0);
     let step =
-        locked.record(&mut effects, |worker| execution.run(worker, index, connection, started));
+        locked.record(&mut effects, |worker| execution.run(worker, index, connection, slice));
     if step != Step::Done {
         let keys = execution.key_set(&locked);
         let locks = Locks::keep(locked, keys, command.spec.name);
@@ -139,6 +142,18 @@ pub fn exec<N: Node>(
     worker.count_command(command, connection.id(), false);
     worker.deliver_to_subscriber(index, connection);
     Flow::Next
+}
+
+/// Returns whether one of a transaction's scripts is likely to need the whole node.
+fn follows_hint<'c, N: Node>(
+    worker: &mut Worker<N>,
+    commands: impl Iterator<Item = Command<'c>>,
+) -> bool {
+    let hints = &mut worker.scripts_mut().hints;
+    let mut scripts = commands.filter(|command| matches!(command.spec.handler, Handler::Script(_)));
+    let Some(hinted) = scripts.find(|script| hints.has(script)) else { return false };
+    hints.count_call(&hinted);
+    true
 }
 
 /// A summary of a transaction's commands, which decides its locks and checks.
@@ -236,12 +251,10 @@ fn spawn<N: Node>(
     started: Ticks,
     work: impl AsyncFnOnce(Client<N>) -> Vec<u8> + 'static,
 ) -> Flow {
-    // Messages that the transaction publishes to its own client follow its reply.
-    connection.hold_pushes();
     let exec = OwnedCommand::from(*exec);
     let has_opted = connection.session().has_opted();
     worker.stats_mut().transactions += 1;
-    worker.start_task(index, connection, move |client| async move {
+    worker.start_unit(index, connection, move |client| async move {
         // ASKING and CLIENT CACHING last until the end of the transaction, but the dispatch of EXEC
         // has ended them.
         let set_flags = |is_asking, has_opted| {
@@ -276,14 +289,14 @@ async fn run_locked<N: Node>(
         unit.commit();
         return client.error(error);
     }
-    let step = execution.resume(&mut unit, Ticks::now());
+    let step = execution.resume(&mut unit, TimeSlice::new(Ticks::now(), 0));
     finish(unit, execution, step).await
 }
 
 /// Why a transaction that has not written cannot continue.
 enum Stop {
-    /// It has yielded to the node's work.
-    Yielded,
+    /// It is interrupted, or one of its scripts needs the whole node.
+    RolledBack,
     /// One of its scripts has been killed, so its later writes would be only a part of it.
     Killed,
 }
@@ -291,7 +304,7 @@ enum Stop {
 /// Runs the rest of a transaction that has stopped with `step`, commits it, and returns its reply.
 async fn finish<N: Node>(mut unit: Unit<N>, mut execution: Execution, mut step: Step) -> Vec<u8> {
     let handle = unit.client.worker.clone();
-    let mut since = Ticks::now();
+    let mut slice = TimeSlice::new(Ticks::now(), 0);
     execution.report_progress(&unit);
     while step != Step::Done {
         let must_unlock = step == Step::NeedsTask && must_unlock(&unit, execution.stopped_at());
@@ -311,17 +324,11 @@ async fn finish<N: Node>(mut unit: Unit<N>, mut execution: Execution, mut step: 
                 Err(stop) => return Box::pin(abandon(unit, execution, stop)).await,
             }
         }
-        if step == Step::TimeIsUp || execution::is_time_up(&handle.borrow(), since) {
-            unit.narrow();
-            next_iteration().await;
-            since = Ticks::now();
+        if step == Step::TimeIsUp || slice.is_over(&handle.borrow()) {
+            let earned_ns = unit.end_slice().await;
+            slice = TimeSlice::new(Ticks::now(), earned_ns);
         }
-        // A transaction that cannot be repeated would fail if it were abandoned. Only a script can
-        // run for ever, so between commands such a transaction continues.
-        if unit.is_interrupted() && unit.progress() == Progress::Repeatable {
-            return Box::pin(abandon(unit, execution, Stop::Yielded)).await;
-        }
-        step = execution.resume(&mut unit, since);
+        step = execution.resume(&mut unit, slice);
         execution.report_progress(&unit);
     }
     for (command, part) in execution.take_postponed() {
@@ -353,21 +360,17 @@ async fn finish<N: Node>(mut unit: Unit<N>, mut execution: Execution, mut step: 
 /// Ends the attempt of a transaction, starts it again if possible, and returns its reply.
 async fn abandon<N: Node>(unit: Unit<N>, mut execution: Execution, stop: Stop) -> Vec<u8> {
     let mut client = unit.client.clone();
-    let result = unit.abandon(&mut execution.lost);
-    execution.rewind(&mut client);
-    let result = match stop {
-        Stop::Killed => Err(Error::new("ERR A script was killed before the first write")),
-        Stop::Yielded => result,
+    let error = match stop {
+        Stop::Killed => Some(Error::new("ERR A script was killed before the first write")),
+        Stop::RolledBack => unit.is_interrupted().then_some(INTERRUPTED),
     };
-    if let Err(error) = result {
+    unit.commit();
+    execution.rewind(&mut client);
+    if let Some(error) = error {
         return client.error(Error::exec_abort(&error.0));
     }
-    // The watches ended when the transaction began, so a change since then would go unnoticed. EXEC
-    // therefore replies as if a watched key had changed.
-    if !execution.watched.is_empty() {
-        return client.reply(|reply| reply.null_array());
-    }
-    match client.enter_again(all_stripes(), execution.commands(), execution.lost).await {
+    execution.contents.needs_node = true;
+    match client.enter_again(execution.commands()).await {
         Ok(locked) => {
             execution.renew_user(&mut client);
             run_locked(client, execution, locked).await
@@ -448,7 +451,7 @@ async fn run_in_task<N: Node>(
             };
             let may_write = |command: Command| client.worker.borrow().may_write(&command);
             match ended {
-                None => return (unit, Err(Stop::Yielded)),
+                None => return (unit, Err(Stop::RolledBack)),
                 Some(ended) if ended.is_killed && execution.remaining().any(may_write) => {
                     return (unit, Err(Stop::Killed));
                 }

@@ -71,6 +71,11 @@ impl Routing {
         }
     }
 
+    /// Whether a map has been announced, but is not installed yet.
+    pub fn is_installing(&self) -> bool {
+        self.announced.is_some()
+    }
+
     /// Whether the cluster regards this node as a primary, as far as this worker knows.
     pub fn is_primary(&self) -> bool {
         self.announced.as_ref().unwrap_or(&self.installed).is_primary

@@ -234,7 +234,7 @@ async fn store_local_writes(worker: &WorkerHandle, how: ShutdownOn) {
 
 /// Returns whether a script holds locks, perhaps for ever.
 fn has_script(worker: &Worker) -> bool {
-    lock(&worker.shared().running).iter().any(|script| script.has_locks())
+    !lock(&worker.shared().running).is_empty()
 }
 
 /// Returns whether this node is a replica whose files must get the writes that have arrived, or whose

@@ -227,6 +227,12 @@ impl ringfort_engine::Node for DataNode {
         restrictions::is_deposed(worker)
     }
 
+    fn is_changing_role(worker: &Worker) -> bool {
+        let cluster = worker.node().cluster.as_ref();
+        worker.node().shared.replication.is_changing_role()
+            || cluster.is_some_and(|cluster| cluster.routing.is_installing())
+    }
+
     fn primary_address(worker: &Worker) -> Option<(String, u16)> {
         let (host, port) = worker.node().config.replication.replicaof.0.as_ref()?;
         Some((host.to_string(), *port))

@@ -498,6 +498,12 @@ impl LinksShared {
         now_ms.saturating_sub(self.progress_ms.load(Relaxed)) >= STALL_MS
     }
 
+    /// Returns whether a task is changing the node's role or its primary, or is ending its link for
+    /// a shutdown.
+    pub fn is_changing_role(&self) -> bool {
+        self.role_changes.try_lock().is_err()
+    }
+
     /// Ends the stream of the current replicas at once. Closing their connections on other workers
     /// takes time, and meanwhile they would store new bytes under the old replication ID. So call
     /// this after the ID has changed and before the next append.

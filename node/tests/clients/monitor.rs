@@ -107,6 +107,22 @@ fn monitor_output_can_be_replayed_with_four_workers() {
     check_replay(4);
 }
 
+/// Regression: the script's commands came first.
+#[test]
+fn a_script_is_shown_in_its_place_in_a_transaction() {
+    for (workers, call) in [(1, "GET', KEYS[1]"), (4, "GET', KEYS[1]"), (4, "INFO', 'memory'")] {
+        let node = Node::ringfort(workers);
+        let mut monitor = monitor(&node);
+        let script = format!("redis.call('{call}) redis.call('INCR', KEYS[1])");
+        let eval = vec!["EVAL", &script, "1", "a"];
+        let commands = [vec!["MULTI"], vec!["SET", "a", "1"], eval, vec!["DEL", "a"], vec!["EXEC"]];
+        node.connect().pipeline(&commands);
+        let names = [(); 7].map(|()| line(&mut monitor).1.remove(0));
+        let first = call.split('\'').next().unwrap();
+        assert_eq!(names, ["MULTI", "SET", "EVAL", first, "INCR", "DEL", "EXEC"]);
+    }
+}
+
 #[test]
 fn a_transaction_is_shown_when_it_runs() {
     for workers in [1, 4] {

@@ -44,31 +44,24 @@ fn a_failover_completes_beside_endless_scripts() {
     run_all(&mut new.connect(), &["SET {b}key 1"]);
 }
 
-fn move_slot_b(source: &Node, target: &Node) {
-    begin_move(source, target, SLOT_B, SLOT_B);
-    assert_eq!(outcome(source).0, "success");
-}
-
 /// Regression: the script failed with an error that clients do not follow.
 #[test]
 fn a_script_is_redirected_once_its_slot_has_moved() {
-    let changes: [fn(&[Node]) -> &Node; 2] = [
-        |nodes| {
-            move_slot_b(&nodes[0], &nodes[1]);
-            &nodes[1]
-        },
-        |nodes| {
-            fail_over_to(&nodes[2]);
-            &nodes[2]
-        },
-    ];
-    for change in changes {
-        let nodes = cluster(&[BUSY, OURS], &[(OURS, 0)]);
-        run_all(&mut nodes[0].connect(), &["SET {b}from 1"]);
-        let script = HeldScript::start_around(&nodes[0], "", "");
-        let owner = change(&nodes);
-        assert_eq!(script.read().error(), format!("MOVED {SLOT_B} {}", address(owner)));
-    }
+    let nodes = cluster(&[BUSY, OURS], &[(OURS, 0)]);
+    run_all(&mut nodes[0].connect(), &["SET {b}from 1", "CONFIG SET read-conflict-timeout 600000"]);
+    let script = HeldScript::start_around(&nodes[0], "", "");
+    run_all(&mut nodes[2].connect(), &["CLUSTER FAILOVER TAKEOVER"]);
+    assert_eq!(script.read().error(), format!("MOVED {SLOT_B} {}", address(&nodes[2])));
+}
+
+/// Cluster clients repeat a command after TRYAGAIN, and are then redirected.
+#[test]
+fn a_planned_failover_interrupts_a_script() {
+    let nodes = cluster(&[BUSY, OURS], &[(OURS, 0)]);
+    run_all(&mut nodes[0].connect(), &["SET {b}from 1"]);
+    let script = HeldScript::start_around(&nodes[0], "", "");
+    fail_over_to(&nodes[2]);
+    assert!(script.read().error().starts_with("TRYAGAIN"));
 }
 
 /// Regression: a handover waited for the writers of all slots.

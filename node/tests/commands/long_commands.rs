@@ -47,7 +47,7 @@ fn every_family_of_commands_has_an_estimate() {
         XADD stream 1-1 a 1,XGROUP CREATE stream g 0,XREADGROUP GROUP g c STREAMS stream >,\
         XADD stream 2-1 a 1,GEOADD geo 13 52 a,SETRANGE string 100 x";
     const LONG: &str = "SMEMBERS set,SRANDMEMBER set -5,SSCAN set 0,SPOP set 2,SINTER set set,\
-        SUNIONCARD 1 set,SDIFFSTORE out set,ZRANGE zset 0 -1,ZRANGESTORE out zset 0 -1,\
+        SUNIONCARD 2 set set,SDIFFSTORE out set,ZRANGE zset 0 -1,ZRANGESTORE out zset 0 -1,\
         ZRANDMEMBER zset 2,ZSCAN zset 0,ZUNION 1 zset,ZINTERCARD 1 zset,ZDIFFSTORE out 1 zset,\
         ZPOPMIN zset 2,BZMPOP 0 1 zset MAX,ZREMRANGEBYSCORE zset 0 9,HGETALL hash,HKEYS hash,\
         HVALS hash,HRANDFIELD hash 2,HSCAN hash 0,HEXPIRE hash 9 FIELDS 1 a,LRANGE list 0 -1,\
@@ -311,7 +311,9 @@ fn the_slow_log_marks_a_script_that_has_locked_all_keys() {
     for workers in [1, 4] {
         let node = Start::ringfort(workers).option("--slowlog-log-slower-than", "1000").node();
         let mut client = node.connect();
-        for (call, last) in [(&["GET", "key"][..], "key"), (&["DBSIZE"], "... (locked all keys)")] {
+        for (call, last) in
+            [(&["ECHO", "text"][..], "text"), (&["DBSIZE"], "... (locked all keys)")]
+        {
             client.call(&[&["EVAL", SCRIPT, "0"], call].concat());
             let entry = client.run("SLOWLOG GET 1").members()[0].clone();
             assert_eq!(entry.members()[3].texts().last().unwrap(), last);

@@ -28,20 +28,16 @@ fn start_script(node: &Node, request: &[u8]) -> Client {
 
 /// Starts a script that locks `keys`, writes nothing, and runs until [`kill_script`].
 pub fn start_endless_script(node: &Node, keys: &[&str]) -> Client {
-    start_endless_script_after(node, "", keys)
+    let source = format!("redis.log(redis.LOG_WARNING, '{STARTED}') while true do end");
+    let count = keys.len().to_string();
+    start_script(node, &frame(&[&["EVAL", &source, &count], keys].concat()))
 }
 
-/// Starts an endless script that keeps its locks even from the node's own work.
+/// Starts an endless script that keeps its locks even during a change of role.
 pub fn start_delaying_script(node: &Node, keys: &[&str]) -> Client {
     config_set(node, "busy-reply-threshold", "0");
     config_set(node, "read-conflict-timeout", "3600000");
-    start_endless_script_after(node, "redis.pcall('GET', '{b}undeclared')", keys)
-}
-
-fn start_endless_script_after(node: &Node, first: &str, keys: &[&str]) -> Client {
-    let source = format!("{first} redis.log(redis.LOG_WARNING, '{STARTED}') while true do end");
-    let count = keys.len().to_string();
-    start_script(node, &frame(&[&["EVAL", &source, &count], keys].concat()))
+    start_endless_script(node, keys)
 }
 
 /// Kills the node's only script, and waits until it has ended.

@@ -284,10 +284,10 @@ fn a_script_that_runs_for_long_on_a_replica_loses_no_write() {
             writer.run("EXEC");
         }
         writer.call(&["MSET", "a2", &value, "b2", &value, "c2", &value, "d2", &value]);
-        wait_until_caught_up(&primary, &replica);
-        assert_eq!(other.call(&["GET", key]), Reply::bulk(format!("{value}-")));
         assert_eq!(other.run("SCRIPT KILL"), Reply::ok());
         assert!(client.read().is_error());
+        wait_until_caught_up(&primary, &replica);
+        assert_eq!(other.call(&["GET", key]), Reply::bulk(format!("{value}-")));
         assert_same_data(&[&primary, &replica]);
     }
 }

@@ -99,24 +99,44 @@ fn a_script_that_meets_a_locked_key_waits_and_runs_once() {
     }
 }
 
-/// Regression: such a script stopped all other clients.
 #[test]
-fn a_script_locks_only_the_undeclared_keys_that_it_uses() {
-    const SCRIPT: &str =
-        "redis.call('GET', 'early') for i = 1, 3e6 do end redis.call('GET', 'late')
-        redis.log(redis.LOG_WARNING, 'both keys are read') while true do end";
+fn a_script_that_needs_an_undeclared_key_after_its_first_slice_locks_the_node() {
+    const SCRIPT: &str = "for i = 1, 3e6 do end redis.call('GET', 'late')
+        redis.log(redis.LOG_WARNING, 'the key is read') while true do end";
     for workers in WORKERS {
         let mut node = node(workers);
         let mut runner = node.connect();
         runner.send_command(&["EVAL", SCRIPT, "0"]);
-        assert!(node.wait_for_log("both keys are read"));
-        let mut client = node.connect();
-        assert!(!exec(&mut client, &["INCR {early}other", "INCR {late}other"]).is_error());
-        let waiters = ["early", "late"].map(|key| start_waiting(&node, &["INCR", key]));
+        assert!(node.wait_for_log("the key is read"));
+        let mut waiter = start_waiting(&node, &["INCR", "other"]);
         kill_script(&node);
-        for mut waiter in waiters {
-            assert_eq!(waiter.read(), Reply::Integer(1));
-        }
+        assert_eq!(waiter.read(), Reply::Integer(1));
+    }
+}
+
+/// Regression: the transaction waited for the whole node with its clock frozen, so its lock had
+/// expired when it was granted.
+#[test]
+fn a_transaction_that_waits_for_the_node_gets_a_new_time() {
+    let script = format!("{AT_GATE} return redis.call('SET', 'lock', 1, 'NX', 'PX', 100000)");
+    for workers in WORKERS {
+        let mut node = node(workers);
+        let (mut runner, mut client) = (node.connect(), node.connect());
+        run_all(&mut client, &["SET gate 1", "SET migrated 1", "CONFIG RESETSTAT"]);
+        let migrate = HeldMigrate::start(&node, "migrated");
+        run_all(&mut runner, &["MULTI"]);
+        runner.call(&["EVAL", &script, "1", "gate"]);
+        runner.send_command(&["EXEC"]);
+        assert!(node.wait_for_log("at the gate"));
+        config_set(&node, "maxmemory-policy", "volatile-lfu");
+        client.run("SET timer 1 PX 50");
+        eventually("time passes", || client.run("GET timer").is_nothing().then_some(()));
+        client.run("SET earlier 1 PX 99990");
+        migrate.release().read();
+        assert_eq!(runner.read().to_string(), "[+OK]");
+        let [earlier, lock] =
+            ["earlier", "lock"].map(|key| client.call(&["PEXPIRETIME", key]).integer());
+        assert!(lock >= earlier, "{workers} workers: {lock} < {earlier}");
     }
 }
 

@@ -1,7 +1,10 @@
 //! Long reads take a bounded number of threads and copies, whatever their clients do.
 
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::thread;
 use std::time::Duration;
 
+use crate::common::append_only::run_all;
 use crate::common::client::frame;
 use crate::common::replication::{config_set, number};
 use crate::common::{Client, Node, Reply, Start, eventually};
@@ -42,20 +45,15 @@ fn only_a_bounded_number_of_clients_may_stop_reading() {
     let mut client = node.connect();
     client.call(&["SADD", "set", &"member".repeat(10_000)]);
     client.run("CONFIG RESETSTAT");
-    let mut stalled: Vec<_> = (0..READERS_MAX).map(|_| start_endless_read(&node)).collect();
+    let stalled: Vec<_> = (0..READERS_MAX).map(|_| start_endless_read(&node)).collect();
     let are_started = || number(&node, "long_commands") == READERS_MAX as i64;
     eventually("all reads start", || are_started().then_some(()));
 
-    let error = start_endless_read(&node).read();
-    assert!(error.error().starts_with("ERR Too many clients have stopped reading"), "{error}");
-    assert_eq!(client.run("SINTERCARD 1 set"), Reply::Integer(1));
-    assert_eq!(client.run("SUNIONSTORE copy set"), Reply::Integer(1));
-
-    stalled.pop();
-    let members = eventually("a reader is free", || {
-        Some(client.run("SRANDMEMBER set -100")).filter(|reply| !reply.is_error())
-    });
-    assert_eq!(members.members().len(), 100);
+    // Regression: this read failed.
+    assert_eq!(client.run("SRANDMEMBER set -100").members().len(), 100);
+    let closed = number(&node, "client_output_buffer_limit_disconnections");
+    assert!((1..=2).contains(&closed), "{closed} of {} clients", stalled.len());
+    assert!(node.log().contains("has stopped reading a long reply"));
 }
 
 /// Regression: clients that read slowly but steadily make a further long read wait, not fail.
@@ -107,4 +105,29 @@ fn a_read_takes_its_copy_when_its_turn_comes() {
     let lengths: Vec<_> = readers.iter_mut().map(|reader| reader.read().integer()).collect();
     assert!(lengths.contains(&5000) && lengths.contains(&5), "{lengths:?}");
     assert!(lengths.iter().all(|length| [5, 5000].contains(length)), "{lengths:?}");
+}
+
+/// Regression: the read alternated between the queues for a thread and for its key.
+#[test]
+fn a_long_read_gets_its_key_between_long_writes() {
+    let node = Node::ringfort(2);
+    let mut client = node.connect();
+    run_all(&mut client, &["SETRANGE read 2999 x", "SETRANGE other 2999 x"]);
+    config_set(&node, "long-command-threshold", "0");
+    let write = "EVAL \"redis.call('LCS', KEYS[1], KEYS[1], 'LEN')\" 1 read";
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        for line in [[write; 2].as_slice(), &["LCS other other LEN"; 10]].concat() {
+            let (mut client, is_done) = (node.connect(), &is_done);
+            scope.spawn(move || {
+                while !is_done.load(SeqCst) {
+                    run_all(&mut client, &[line]);
+                }
+            });
+        }
+        eventually("the load runs", || (number(&node, "long_commands") > 50).then_some(()));
+        let replies = [(); 10].map(|()| client.try_call(&["LCS", "read", "read", "LEN"]).ok());
+        is_done.store(true, SeqCst);
+        assert_eq!(replies, [const { Some(Reply::Integer(3000)) }; 10]);
+    });
 }

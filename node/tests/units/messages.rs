@@ -190,6 +190,43 @@ fn a_subscription_change_waits_for_a_unit_that_has_published_on_its_channel() {
     }
 }
 
+/// Regression: a client whose subscription changed during a unit got only some of its messages.
+#[test]
+fn a_subscriber_gets_all_of_a_units_messages_on_its_channel_or_none() {
+    let node = Node::ringfort(4);
+    let [mut leaving, mut joining, mut other] = [(); 3].map(|()| node.connect());
+    run_all(&mut other, &["SET {b}from 1"]);
+    leaving.run("SUBSCRIBE news");
+    let [first, last] =
+        ["first", "last"].map(|it| format!("redis.call('PUBLISH', 'news', '{it}')"));
+    let script = HeldScript::start_around(&node, &first, &format!("result = {last}"));
+    leaving.send_command(&["UNSUBSCRIBE"]);
+    joining.send_command(&["PSUBSCRIBE", "n*"]);
+    eventually("both changes are counted", || {
+        (number(&node, "pubsub_channels") == 0 && number(&node, "pubsub_patterns") == 1)
+            .then_some(())
+    });
+    assert_eq!(script.release().read(), Reply::Integer(1));
+    assert_eq!([(); 2].map(|()| leaving.read().texts().remove(2)), ["first", "last"]);
+    assert_eq!(joining.read().members()[0].text(), "psubscribe");
+    assert_eq!(joining.run("PING").texts(), ["pong", ""]);
+}
+
+/// Regression: DBSIZE sent the unit's earlier messages, so a replica's subscribers saw another order.
+#[test]
+fn a_unit_that_reads_the_whole_node_keeps_its_messages_together() {
+    let node = Node::ringfort(4);
+    let mut other = node.connect();
+    run_all(&mut other, &["SET {b}from 1"]);
+    let mut subscriber = subscribe(&node);
+    let before = "redis.call('PUBLISH', 'news', 'first') redis.call('DBSIZE')";
+    let script = HeldScript::start_around(&node, before, "redis.call('PUBLISH', 'news', 'last')");
+    run_all(&mut other, &["PUBLISH news other"]);
+    script.release().read();
+    let texts = read_messages(&mut subscriber, 3).into_iter().map(|[_, text]| text);
+    assert_eq!(Vec::from_iter(texts), ["other", "first", "last"]);
+}
+
 /// Regression: the message was lost, or followed the command's reply.
 #[test]
 fn a_subscriber_gets_a_held_message_before_its_next_reply() {

@@ -156,6 +156,21 @@ impl<R: Role> Server<R> {
         *self.over_soft_limit_mut() = over;
     }
 
+    /// Returns whether a client has commands that only wait for the server. Redis would have run
+    /// them already, so they run even if the client's socket has failed.
+    pub(crate) fn has_commands_to_run(&mut self, index: ConnectionId) -> bool {
+        let is_resumed = self.connections().is_resumed(index);
+        let Some(connection) = self.connection(index) else { return false };
+        let has_input = !connection.input().is_empty();
+        let has_commands = match connection.wait() {
+            Wait::Paused => false,
+            Wait::None => is_resumed && has_input,
+            Wait::Task => has_input || !connection.is_mid_reply(),
+            _ => has_input,
+        };
+        has_commands && connection.kind().is_client() && connection.blocked_on().is_none()
+    }
+
     /// Counts and logs that a client is being closed for exceeding its output limit.
     fn note_output_limit(&mut self, index: ConnectionId) {
         self.stats_mut().output_limit_disconnections += 1;
@@ -190,13 +205,13 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
     let Some(index) = index else {
         return;
     };
-    let Some(connection) = server.connection(index) else {
-        return;
-    };
-    if result.is_err() {
+    if result.is_err() && !server.has_commands_to_run(index) {
         role.close_connection(index);
         return;
     }
+    let Some(connection) = server.connection(index) else {
+        return;
+    };
     connection.end_send();
     if connection.kind().is_client() {
         connection.note_active(now_ms);

@@ -85,7 +85,12 @@ impl<R: Role> EventLoop<R> {
             server.sockets_mut().iterate()?;
             self.maintenance.note_freeze(role);
             role.handle(ServiceEvent::InputCollected);
-            serve_sockets(role);
+        }
+        while serve_sockets(&mut *self.handle.borrow_mut()).is_continue() {
+            start_urgent_tasks(&self.handle, &mut self.tasks);
+        }
+        {
+            let role = &mut *self.handle.borrow_mut();
             output::close_truncated_clients(role);
             serve_mailbox(role);
             self.maintenance.run_if_due(role);
@@ -151,22 +156,30 @@ fn sleep_if_idle<R: Role>(
 fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
     let mut repeating_since = None;
     loop {
+        if handle.borrow().server().has_urgent_task() {
+            start_urgent_tasks(handle, tasks);
+        }
         let new = handle.borrow_mut().server_mut().take_new_tasks();
         new.into_iter().for_each(|task| tasks.push(task));
         if !tasks.is_empty() {
             tasks.poll();
         }
-        let role = &mut *handle.borrow_mut();
         // A pipeline of commands that run as tasks would run to its end in this loop and delay all
         // other clients. So connections are resumed only until the time budget is used up.
         if repeating_since.is_none_or(|since| Ticks::now().since_ns(since) < BUDGET_NS) {
-            run_resumed(role);
+            run_resumed(handle, tasks);
         }
-        if !role.server().has_new_tasks() {
+        if !handle.borrow().server().has_new_tasks() {
             return;
         }
         repeating_since.get_or_insert_with(Ticks::now);
     }
+}
+
+#[cold]
+fn start_urgent_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
+    let urgent = handle.borrow_mut().server_mut().take_urgent_tasks();
+    urgent.into_iter().for_each(|task| tasks.start(task));
 }
 
 /// Returns whether another iteration would have work to do, apart from socket I/O.
@@ -179,12 +192,16 @@ fn has_work<R: Role>(role: &mut R) -> bool {
         || tracking::has_work(role)
 }
 
-fn serve_sockets<R: Role>(role: &mut R) {
+/// Handles the sockets' events. Stops early, and returns `Continue`, for an urgent task.
+fn serve_sockets<R: Role>(role: &mut R) -> ControlFlow<()> {
     while let Some(event) = role.server_mut().sockets_mut().next_event() {
         match event {
             Event::Received { token, buffer } => {
                 if let Some(index) = role.server().index_of(token) {
                     input::received(role, index, &buffer);
+                }
+                if role.server().has_urgent_task() {
+                    return ControlFlow::Continue(());
                 }
             }
             Event::Sent { token, buffer, result } => output::sent(role, token, buffer, result),
@@ -198,6 +215,7 @@ fn serve_sockets<R: Role>(role: &mut R) {
             Event::AcceptFailed { errno, .. } => accept::note_accept_failed(errno),
         }
     }
+    ControlFlow::Break(())
 }
 
 /// Handles a bounded number of messages from other workers.
@@ -218,11 +236,17 @@ fn serve_mailbox<R: Role>(role: &mut R) {
 
 /// Runs the buffered commands of the connections whose wait, for example for a lock or a task, has
 /// ended.
-fn run_resumed<R: Role>(role: &mut R) {
+fn run_resumed<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
+    let mut role = handle.borrow_mut();
     // A connection that is resumed again meanwhile waits for the next iteration.
     let mut resumed = std::mem::take(role.server_mut().connections_mut().resumed_mut());
     for index in resumed.drain(..) {
-        input::resumed(role, index);
+        input::resumed(&mut *role, index);
+        if role.server().has_urgent_task() {
+            drop(role);
+            start_urgent_tasks(handle, tasks);
+            role = handle.borrow_mut();
+        }
     }
     let again = role.server_mut().connections_mut().resumed_mut();
     if again.is_empty() {
@@ -230,8 +254,8 @@ fn run_resumed<R: Role>(role: &mut R) {
     }
 }
 
-/// Handles the end of a peer's input. After a clean EOF its pending commands are still answered.
-/// After an error, or if the client is blocked or paused, the connection is closed at once.
+/// Handles the end of a peer's input. A client's pending commands still run, unless it is blocked or
+/// paused. After a clean EOF, they are also answered.
 fn peer_ended<R: Role>(role: &mut R, index: ConnectionId, reason: EndReason) {
     let server = role.server_mut();
     if let EndReason::Tls(fault) = &reason
@@ -249,7 +273,8 @@ fn peer_ended<R: Role>(role: &mut R, index: ConnectionId, reason: EndReason) {
             connection.wait() == Wait::Paused && !connection.session().caller.is_primary;
         connection.blocked_on().is_some() || is_paused
     });
-    if reason != EndReason::Eof || is_blocked {
+    let has_failed = reason != EndReason::Eof && !server.has_commands_to_run(index);
+    if has_failed || is_blocked {
         role.close_connection(index);
         return;
     }

@@ -35,16 +35,16 @@ impl<R: Role> LongReply<R> {
     /// Sends the next bytes of the reply. Returns `false` if the connection has closed or wants no
     /// reply.
     pub async fn send(&self, bytes: &[u8]) -> bool {
-        self.send_paced(bytes, 0, |_| ()).await
+        self.send_paced(bytes, 0, || false).await
     }
 
-    /// Like [`LongReply::send`]. While a part waits, tells `on_stall` repeatedly whether the client
-    /// has stopped reading, and counts the `source_bytes` of the rest of the reply as its memory.
+    /// Like [`LongReply::send`]. While a part waits, counts the `source_bytes` of the rest of the reply
+    /// as the client's memory. Disconnects a client that has stopped reading once `is_in_the_way`.
     pub async fn send_paced(
         &self,
         bytes: &[u8],
         source_bytes: usize,
-        mut on_stall: impl FnMut(bool),
+        is_in_the_way: impl Fn() -> bool,
     ) -> bool {
         let Some(is_limited) = self.begin() else { return false };
         let part_bytes = self.worker.borrow().server().settings().reply_part_bytes();
@@ -56,7 +56,7 @@ impl<R: Role> LongReply<R> {
             if is_limited {
                 self.has_room_within(PATIENCE_US).await;
             } else {
-                self.wait_for_room(&mut on_stall).await;
+                self.wait_for_room(&is_in_the_way).await;
             }
             let mut role = self.worker.borrow_mut();
             let server = role.server_mut();
@@ -110,7 +110,7 @@ impl<R: Role> LongReply<R> {
     /// A full socket accepts more only after megabytes have left, so one part can wait very long
     /// for a client that reads steadily. Only a socket without any progress therefore counts as
     /// stalled.
-    async fn wait_for_room(&self, on_stall: &mut impl FnMut(bool)) {
+    async fn wait_for_room(&self, is_in_the_way: impl Fn() -> bool) {
         let mut last_progress = None;
         let mut progressed_us = monotonic_us();
         while !self.has_room_within(PROGRESS_CHECK_US).await {
@@ -120,9 +120,24 @@ impl<R: Role> LongReply<R> {
                 last_progress = progress;
                 progressed_us = now_us;
             }
-            on_stall(now_us - progressed_us >= STALL_US);
+            if now_us - progressed_us >= STALL_US && is_in_the_way() {
+                return self.disconnect();
+            }
         }
-        on_stall(false);
+    }
+
+    fn disconnect(&self) {
+        let mut role = self.worker.borrow_mut();
+        let connection = role.server_mut().connection_of(self.index, self.generation);
+        let Some(connection) = connection else { return };
+        crate::warning!(
+            "Disconnecting client id={} addr={}: it has stopped reading a long reply, and other \
+             clients need its thread",
+            connection.id(),
+            connection.peer()
+        );
+        role.server_mut().stats_mut().output_limit_disconnections += 1;
+        role.close_connection(self.index);
     }
 
     /// Like [`LongReply::wait_for_room`], but returns `false` after `patience_us`.

@@ -72,6 +72,8 @@ pub struct Server<R: Service> {
     conditions: Vec<(u64, Condition<R>)>,
     /// The async tasks that were spawned on this worker but not polled yet.
     new_tasks: Vec<Task>,
+    /// New tasks that are polled before the next connection's commands.
+    urgent_tasks: Vec<Task>,
     handle: Weak<RefCell<R>>,
     holds: Holds,
     monitors: Monitors,
@@ -132,6 +134,7 @@ impl<R: Service> Server<R> {
             calls: Calls::default(),
             conditions: Vec::new(),
             new_tasks: Vec::new(),
+            urgent_tasks: Vec::new(),
             handle: Weak::new(),
             holds: Holds::default(),
             monitors: Monitors::new(Arc::clone(&shared), mailbox.worker()),
@@ -388,9 +391,23 @@ impl<R: Service> Server<R> {
         self.new_tasks.push(Box::pin(task));
     }
 
+    /// Has the task that was spawned last polled before the next connection's commands.
+    pub fn make_last_task_urgent(&mut self) {
+        self.urgent_tasks.extend(self.new_tasks.pop());
+    }
+
+    #[inline]
+    pub fn has_urgent_task(&self) -> bool {
+        !self.urgent_tasks.is_empty()
+    }
+
+    pub(crate) fn take_urgent_tasks(&mut self) -> Vec<Task> {
+        std::mem::take(&mut self.urgent_tasks)
+    }
+
     #[inline]
     pub(crate) fn has_new_tasks(&self) -> bool {
-        !self.new_tasks.is_empty()
+        !self.new_tasks.is_empty() || self.has_urgent_task()
     }
 
     #[inline]

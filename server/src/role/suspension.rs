@@ -7,7 +7,6 @@ use crate::connection::id::ConnectionId;
 use crate::connection::state::Wait;
 use crate::role::server::Server;
 use crate::role::service::{Flow, Service};
-use crate::support::compute::ReadPermit;
 
 /// The future that a connection waits for. Dropping this cancels it.
 struct Suspension {
@@ -20,8 +19,6 @@ impl Held for Suspension {
         wait == self.wait
     }
 }
-
-impl Held for ReadPermit {}
 
 impl Drop for Suspension {
     fn drop(&mut self) {

@@ -66,8 +66,8 @@ bitflags::bitflags! {
         const ACKNOWLEDGEMENT = 1 << 24;
         /// Answering a sentinel's PING.
         const SENTINEL_PING = 1 << 25;
-        /// Starting a script or transaction again, which would delay the hold's work once more.
-        const RESTART = 1 << 26;
+        /// Keeping the node's own work waiting for a script or transaction that has not written.
+        const DELAY = 1 << 26;
 
         /// The actions that every pause of clients forbids.
         const WRITES = Self::CHANGE.bits() | Self::EXPIRY.bits();
@@ -143,11 +143,11 @@ causes! {
     // The holds of a worker.
     ClientPause => [ALL_WRITES, APPEND] as "client_pause";
     ClientPauseAll => [ALL_WRITES, APPEND, READS, COMMAND] as "client_pause";
-    Failover => [ALL_WRITES, APPEND, LAST_APPEND, SLOT_FLUSH, SLOT_CLEANUP, REDIRECT]
+    Failover => [ALL_WRITES, APPEND, LAST_APPEND, SLOT_FLUSH, SLOT_CLEANUP, REDIRECT, DELAY]
         as "failover_in_progress";
     /// The node is shutting down. Its final files must have every write, and end where the log
     /// does.
-    Shutdown => [ALL_WRITES, APPEND, SLOT_CLEANUP, IMPORT] as "shutdown_in_progress";
+    Shutdown => [ALL_WRITES, APPEND, SLOT_CLEANUP, IMPORT, DELAY] as "shutdown_in_progress";
     /// The node was frozen, and its cluster may have replaced it meanwhile.
     Doubt => [ALL_WRITES] as "role_unconfirmed";
     /// A primary has restarted, and a replica with more data may yet reconnect. Hellos must pass.
@@ -156,15 +156,15 @@ causes! {
     Freeze => [ALL_WRITES] as "role_unconfirmed";
     /// Slots are being handed over. Transfers continue, or two nodes that migrate slots to each
     /// other would each wait for the other.
-    SlotMove => [WRITES, PUBLISH] as "slot_migration_in_progress";
+    SlotMove => [WRITES, PUBLISH, DELAY] as "slot_migration_in_progress";
     /// The target of a slot migration may accept writes now, so a synchronous primary's reads could
     /// be stale.
     SlotGrant => [WRITES, READ] as "slot_migration_in_progress";
     /// A replica replaces its data, which may be quick enough to spare clients a LOADING error.
     Replacing => [WRITES, LOADED_DATA] as "loading";
-    Promotion => [ALL_WRITES, RESTART] as "failover_in_progress";
+    Promotion => [ALL_WRITES, DELAY] as "failover_in_progress";
     /// The cluster has promoted this replica, which would still redirect to the former primary.
-    Takeover => [ALL_WRITES, READS, REFUSAL, RESTART] as "failover_in_progress";
+    Takeover => [ALL_WRITES, READS, REFUSAL, DELAY] as "failover_in_progress";
     /// A transaction has released its locks to change the node's role or its cluster. Other
     /// clients' writes would land in the middle of it.
     Transaction => [ALL_WRITES];

@@ -7,14 +7,15 @@
 //! permit. The rest are shared.
 //!
 //! A long read whose reply is paced by its client releases its permit, but keeps its thread. It
-//! holds a [`Reader`] for that, which bounds the number of such threads.
+//! holds a [`Reader`] for that, which bounds the number of such threads. Once all are in use, a client
+//! that has stopped reading is disconnected, so that it does not keep other reads waiting.
 
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::future::{Either, select};
+use futures_util::future::select;
 use ringfort_core::account::{Account, Reservation};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// How many long reads may send their replies in parts at once. Each takes up to 2 MB.
 pub const READERS_MAX: usize = 128;
@@ -22,7 +23,10 @@ pub const READERS_MAX: usize = 128;
 /// The kinds of work, each with its own queue.
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
+    /// A long read.
     Command,
+    /// A long command whose unit holds locks meanwhile.
+    Unit,
     Query,
     Indexing,
 }
@@ -42,27 +46,20 @@ pub struct WorkingMemory {
 }
 
 /// The right to keep a thread waiting for a client, until it is dropped.
-pub struct Reader {
-    _permit: OwnedSemaphorePermit,
-    stalled: watch::Sender<usize>,
-    is_stalled: bool,
-}
+pub struct Reader(OwnedSemaphorePermit);
 
 /// The permits that a long read needs before it copies its values.
 pub struct ReadPermit {
     pub compute: ComputePermit,
-    /// `None` if all readers are held for clients that have stopped reading.
-    pub reader: Option<Reader>,
+    pub reader: Reader,
 }
 
 /// Issues the permits for background computation. All workers use the same one.
 #[derive(Debug)]
 pub struct Executor {
-    own: [Arc<Semaphore>; 3],
+    own: [Arc<Semaphore>; 4],
     shared: Arc<Semaphore>,
     readers: Arc<Semaphore>,
-    /// The number of readers whose clients have stopped reading.
-    stalled: watch::Sender<usize>,
     /// The working memory of the long commands that have a permit.
     pub memory: Account,
 }
@@ -72,10 +69,9 @@ impl Executor {
     pub fn new(workers: usize) -> Executor {
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Executor {
-            own: [1; 3].map(semaphore),
+            own: [1; 4].map(semaphore),
             shared: semaphore(workers.max(2) - 1),
             readers: semaphore(READERS_MAX),
-            stalled: watch::Sender::new(0),
             memory: Account::default(),
         }
     }
@@ -94,30 +90,18 @@ impl Executor {
     }
 
     /// Waits for a long command's `memory`, if that is limited, and then for its permit.
-    pub async fn compute_permit(&self, memory: Option<WorkingMemory>) -> ComputePermit {
+    pub async fn compute_permit(&self, work: Work, memory: Option<WorkingMemory>) -> ComputePermit {
         let mut reserved = None;
         if let Some(WorkingMemory { bytes, limit_bytes }) = memory {
             reserved = Some(self.memory.reserve(bytes, limit_bytes).await);
         }
-        ComputePermit { _memory: reserved, ..self.permit(Work::Command).await }
+        ComputePermit { _memory: reserved, ..self.permit(work).await }
     }
 
-    /// Waits for a [`Reader`], and then for a permit. If the clients of all readers have stopped
-    /// reading, none may ever be free, so the read continues without one.
-    pub async fn read_permit(&self, memory: Option<WorkingMemory>) -> ReadPermit {
-        let mut stalled = self.stalled.subscribe();
-        let all_stalled = async move {
-            let _ = stalled.wait_for(|count| *count == READERS_MAX).await;
-        };
-        let reader = match select(pin!(acquire(&self.readers)), pin!(all_stalled)).await {
-            Either::Left((permit, _)) => Some(self.reader(permit)),
-            Either::Right(_) => None,
-        };
-        ReadPermit { compute: self.compute_permit(memory).await, reader }
-    }
-
-    fn reader(&self, permit: OwnedSemaphorePermit) -> Reader {
-        Reader { _permit: permit, stalled: self.stalled.clone(), is_stalled: false }
+    /// Waits for a [`Reader`], and then for a permit.
+    pub async fn read_permit(&self, work: Work, memory: Option<WorkingMemory>) -> ReadPermit {
+        let reader = Reader(acquire(&self.readers).await);
+        ReadPermit { compute: self.compute_permit(work, memory).await, reader }
     }
 }
 
@@ -130,17 +114,9 @@ async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
 }
 
 impl Reader {
-    /// Records whether the client has stopped reading.
-    pub fn set_stalled(&mut self, is_stalled: bool) {
-        if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
-            self.stalled.send_modify(|count| if is_stalled { *count += 1 } else { *count -= 1 });
-        }
-    }
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        self.set_stalled(false);
+    /// Whether a further long read would have to wait for a reader.
+    pub fn is_scarce(&self) -> bool {
+        self.0.semaphore().available_permits() == 0
     }
 }
 
@@ -166,17 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn a_read_waits_for_a_reader_unless_all_have_stalled() {
+    fn a_read_waits_for_a_reader_once_they_are_scarce() {
         let executor = Executor::new(1);
-        let mut readers: Vec<_> =
-            std::iter::from_fn(|| executor.read_permit(None).now_or_never()?.reader).collect();
+        let try_read = || Some(executor.read_permit(Work::Command, None).now_or_never()?.reader);
+        let mut readers: Vec<_> = std::iter::from_fn(try_read).collect();
         assert_eq!(readers.len(), READERS_MAX);
-        let mut read = pin!(executor.read_permit(None));
-        readers[1..].iter_mut().for_each(|reader| reader.set_stalled(true));
-        assert!((&mut read).now_or_never().is_none());
-        readers[0].set_stalled(true);
-        assert!(read.now_or_never().unwrap().reader.is_none());
+        assert!(readers[0].is_scarce());
         readers.pop();
-        assert!(executor.read_permit(None).now_or_never().unwrap().reader.is_some());
+        assert!(!readers[0].is_scarce());
+        assert!(try_read().is_some());
     }
 }

@@ -49,6 +49,13 @@ impl Tasks {
         self.running.push(task);
     }
 
+    /// Polls a new task without polling the others, and keeps it unless it has finished.
+    pub fn start(&mut self, mut task: Task) {
+        if task.as_mut().poll(&mut Context::from_waker(&self.waker)).is_pending() {
+            self.push(task);
+        }
+    }
+
     /// Polls the woken tasks. Returns whether any task finished.
     pub fn poll(&mut self) -> bool {
         let mut ended = false;

@@ -65,6 +65,7 @@ pub struct Publication {
     pub message: Box<[u8]>,
     pub version: Version,
     pub workers: NumberSet,
+    receivers: usize,
     /// Whether it may announce a write that is not durable yet, and so must wait like its reply.
     pub follows_write: bool,
     /// The number of `workers` that have delivered it.
@@ -102,6 +103,15 @@ pub struct Audience<'c> {
 }
 
 impl Audience<'_> {
+    /// Returns the receivers of an `earlier` message of the same unit, if that has the same channel.
+    /// A subscription that has changed since then comes after the whole unit.
+    pub fn of_earlier(mut self, earlier: &Publication) -> Option<Self> {
+        self.version = earlier.version;
+        self.counted.workers = earlier.workers;
+        self.counted.receivers = earlier.receivers;
+        (earlier.kind == self.kind && *earlier.channel == *self.channel).then_some(self)
+    }
+
     /// Copies `message` for these receivers.
     pub fn address(&self, message: &[u8], follows_write: bool) -> Arc<Publication> {
         Arc::new(Publication {
@@ -110,6 +120,7 @@ impl Audience<'_> {
             message: message.into(),
             version: self.version,
             workers: self.counted.workers,
+            receivers: self.counted.receivers,
             follows_write,
             deliveries: AtomicU64::new(0),
         })

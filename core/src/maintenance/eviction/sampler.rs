@@ -85,7 +85,7 @@ impl Sampler {
         }
         // An outer guard's code would not check for locked keys.
         if locks.is_parked(stripe) && locks.has_one_guard() {
-            match locks.try_lock_keys(&NumberSet::of(stripe), std::iter::empty(), None) {
+            match locks.try_lock_keys(&NumberSet::of(stripe), std::iter::empty()) {
                 Ok(()) => return Some(true),
                 Err(Refusal::Busy) => self.busy_stripes += 1,
                 Err(Refusal::Parked | Refusal::Locked) => self.draws_left = 0,

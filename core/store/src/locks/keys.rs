@@ -115,17 +115,10 @@ impl KeyLockTable {
         list
     }
 
-    /// Whether a lock other than `own` has one of the keys, which are in `stripes`.
-    fn has_any(
-        &self,
-        stripes: &NumberSet,
-        mut hashes: impl Iterator<Item = u64>,
-        own: Option<KeyLockId>,
-    ) -> bool {
-        let others = || {
-            let others = self.locks.iter().filter(|lock| Some(lock.id) != own);
-            others.map(|lock| &lock.keys).filter(|keys| keys.stripes.meets(stripes))
-        };
+    /// Whether one of the keys, which are in `stripes`, is locked.
+    fn has_any(&self, stripes: &NumberSet, mut hashes: impl Iterator<Item = u64>) -> bool {
+        let others =
+            || self.locks.iter().map(|lock| &lock.keys).filter(|keys| keys.stripes.meets(stripes));
         others().next().is_some()
             && hashes.any(|hash| others().any(|keys| keys.hashes.contains(&hash)))
     }
@@ -177,19 +170,23 @@ impl LockSet {
         self.key_locks.table().key_locked
     }
 
+    /// Returns the number of units that have locked keys.
+    pub fn key_lock_count(&self) -> usize {
+        self.key_locks.table().locks.len()
+    }
+
     /// Whether one of the keys with these `hashes`, which are in `stripes`, is locked.
     pub fn is_any_locked(&self, stripes: &NumberSet, hashes: impl Iterator<Item = u64>) -> bool {
-        self.key_locks.table().has_any(stripes, hashes, None)
+        self.key_locks.table().has_any(stripes, hashes)
     }
 
     /// Adds `stripes` to the current guard for the keys with these `hashes`, and latches the
-    /// key-locked ones. It ignores the lock `own` and all reservations. After a failure, the guard
+    /// key-locked ones. It ignores all reservations. After a failure, the guard
     /// may have some of the stripes.
     pub fn try_lock_keys(
         &self,
         stripes: &NumberSet,
         hashes: impl Iterator<Item = u64>,
-        own: Option<KeyLockId>,
     ) -> Result<(), Refusal> {
         if !self.holds_latch() && !self.is_any_parked(stripes) {
             return if self.try_lock_all(stripes) { Ok(()) } else { Err(Refusal::Busy) };
@@ -204,7 +201,7 @@ impl LockSet {
                 _ => break wanted,
             }
         };
-        if table.has_any(stripes, hashes, own) {
+        if table.has_any(stripes, hashes) {
             return Err(Refusal::Locked);
         }
         self.acquire_latch(&mut table, wanted);
@@ -257,15 +254,6 @@ impl LockSet {
         drop(table);
         waiters.wake_all();
         id
-    }
-
-    /// Adds `keys` to the lock `id`, like [`LockSet::lock_keys`]. Returns how many it has now.
-    pub fn lock_more_keys(&self, id: KeyLockId, keys: &[Fingerprint]) -> usize {
-        let mut table = self.key_locks.table();
-        self.park_and_latch(&mut table, keys.iter().map(|key| key.slot.stripe()).collect());
-        let locked = table.keys_of(id);
-        locked.extend(keys.iter().copied());
-        locked.hashes.len()
     }
 
     fn park_and_latch(&self, table: &mut KeyLockTable, stripes: NumberSet) {
@@ -401,7 +389,7 @@ mod tests {
     }
 
     fn try_key(locks: &LockSet, name: &str) -> Result<(), Refusal> {
-        locks.try_lock_keys(&stripe(), [key(name).hash].into_iter(), None)
+        locks.try_lock_keys(&stripe(), [key(name).hash].into_iter())
     }
 
     fn lock_key(locks: &LockSet, name: &str) -> KeyLockId {

@@ -77,16 +77,25 @@ pub(super) async fn run(client: &Client, pattern: &[u8], now: i64) -> Result<Vec
         }
     }
     let (database, pattern) = (client.database, Box::<[u8]>::from(pattern));
-    let find = move |worker: &mut Worker| {
+    let find = move |worker: &Worker, stripes: NumberSet| {
         let mut part = Part::default();
-        scan::keys_part(worker.keyspace(), database, now, &pattern, |key| {
+        scan::keys_part(worker.keyspace(), database, &stripes, now, &pattern, |key| {
             if !is_gone(worker, key) {
                 part.add(key);
             }
         });
         part
     };
-    Ok(send(client, Vec::new(), with_all_workers(client, find).await?).await)
+    let len = client.worker.borrow().keyspace().databases[database].total_len();
+    // Waking the other workers takes longer than a scan of a few keys.
+    let parts = if len <= keys_per_step() {
+        vec![with_stripes(client, all_stripes(), |worker| find(worker, all_stripes())).await?]
+    } else {
+        let find_own =
+            move |worker: &mut Worker| find(worker, worker.keyspace().own.iter().collect());
+        with_all_workers(client, find_own).await?
+    };
+    Ok(send(client, Vec::new(), parts).await)
 }
 
 /// Replies with `front`, followed by an array of the keys in `parts`. Returns the unsent
@@ -100,7 +109,7 @@ pub(super) async fn send(client: &Client, mut front: Vec<u8>, parts: Vec<Part>) 
         for chunk in part.bytes.chunks(part_bytes) {
             front.extend_from_slice(chunk);
             if front.len() > part_bytes && !client.inside {
-                long_reply.send_paced(&front, unsent_bytes, |_| ()).await;
+                long_reply.send_paced(&front, unsent_bytes, || false).await;
                 front.clear();
             }
         }

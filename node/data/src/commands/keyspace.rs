@@ -121,7 +121,14 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 /// Returns whether a scan can skip a stripe without locking it, because it is empty, as most are in
 /// a small database.
 pub(super) fn may_skip_stripe(client: &Client, stripe: usize) -> bool {
-    client.worker.borrow().keyspace().databases[client.database].is_consistently_empty(stripe)
+    let worker = client.worker.borrow();
+    let keys = &worker.keyspace().databases[client.database];
+    // The client's own transaction or script holds the stripe.
+    if client.inside {
+        keys.stripe_len(stripe, false) == 0
+    } else {
+        keys.is_consistently_empty(stripe)
+    }
 }
 
 /// Continues a scan within `slots`, whose stripe is `locked`.
@@ -153,6 +160,20 @@ fn draw_key_at_once(worker: &mut Worker, database: usize, caller: Caller) -> Opt
         .filter(|key| !is_gone(&worker, key))
 }
 
+/// Draws one key, without involving other workers. Returns `None` if it has expired. All stripes must
+/// be locked.
+fn draw_live_key(
+    worker: &mut Worker,
+    database: usize,
+    caller: Caller,
+    now: i64,
+) -> Option<Vec<u8>> {
+    let keyspace = worker.keyspace_mut();
+    let random = keyspace.next_random();
+    let stripe = keyspace.databases[database].random_stripe(random)?;
+    scan::random_key_in(keyspace, database, stripe, expiry_clock(caller, now))
+}
+
 /// RANDOMKEY with all stripes locked, which deletes the expired keys that it finds: picks a worker,
 /// weighted by its number of keys, then one of its keys.
 async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
@@ -161,10 +182,15 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     const DRAWS: usize = 100;
     let locked = client.enter(all_stripes()).await?;
     let is_gone = |key: &[u8]| is_gone(&client.worker.borrow(), key);
-    let mut found = None;
+    let draw =
+        |worker: &mut Worker| draw_live_key(worker, client.database, client.caller, client.now);
+    let mut found = locked.with(&client.worker, draw);
     for _ in 0..DRAWS {
+        if found.as_deref().is_some_and(|key| !is_gone(key)) {
+            break;
+        }
         found = draw_key(client, &locked).await;
-        if !found.as_deref().is_some_and(is_gone) {
+        if found.is_none() {
             break;
         }
     }

@@ -13,7 +13,7 @@ use ringfort_commands::handlers::dump;
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::cold::ResidentEntries;
-use ringfort_engine::{Locks, Unit};
+use ringfort_engine::{Locks, Progress, Unit};
 use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -113,7 +113,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let stripes = order.keys.iter().map(|key| slot_of(key).stripe()).collect();
     let locks = client.enter_late(stripes).await?;
     let keys = client.worker.borrow().key_set(order.keys.iter().map(|key| &**key));
-    let mut unit = Unit::new(&client, Locks::Stripes(locks, Some(keys)));
+    let mut unit = Unit::new(&client, Locks::Stripes(locks, Some(keys)), Progress::Written);
     unit.narrow();
     let found = migrate(&client, &unit, command, &order).await;
     unit.commit();
@@ -352,7 +352,7 @@ impl<'a> KeyDump<'a> {
         let is_long = dump::check_cost(&entry.get()).is_err();
         let dump = move || settings.dump(&entry.get());
         let payload = if is_long {
-            let _permit = executor(&client.worker).permit(Work::Command).await;
+            let _permit = executor(&client.worker).permit(Work::Unit).await;
             blocking(&client.worker, dump).await.map_err(|it| Error::text(format!("ERR {it}")))?
         } else {
             dump()

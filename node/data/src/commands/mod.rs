@@ -20,7 +20,7 @@ pub use keyspace::answer_at_once;
 pub use pubsub::leave_channels;
 use ringfort_commands::handlers::dry_run::DryRun;
 use ringfort_commands::table::{Command, Handler, NodeCommand};
-use ringfort_engine::locks::{all_stripes, writes_settled};
+use ringfort_engine::locks::all_stripes;
 use ringfort_links::synchronous;
 use ringfort_process::{acl, reconfigure};
 use ringfort_resp::args::OwnedArgs;
@@ -82,12 +82,14 @@ pub async fn answer(
     args: &OwnedArgs,
 ) -> Result<Vec<u8>, Error> {
     use NodeCommand::*;
+    // A pause begins only once the running commands have finished, or they would use up its time.
+    if which == ClientPause {
+        let locked = client.enter(all_stripes()).await?;
+        let answer = run_on_clients(&client, which, args).await;
+        client.leave(locked);
+        return answer.expect("all roles can pause");
+    }
     if let Some(answer) = run_on_clients(&client, which, args).await {
-        // CLIENT PAUSE replies once the running commands have finished. Inside EXEC no other
-        // command is running.
-        if which == ClientPause && answer.is_ok() && !client.inside {
-            writes_settled(&client.worker).await;
-        }
         return answer;
     }
     if let Some(answer) = acl::run(&client, which, args).await {

@@ -103,7 +103,8 @@ async fn run(worker: WorkerHandle, claimed: Routes) {
             continue;
         }
         let attempt = async || {
-            let locked = lock_for(&worker, NumberSet::of(position.stripe()), Requester::Scan).await;
+            let locked =
+                lock_for(&worker, NumberSet::of(position.stripe()), Requester::Maintenance).await;
             locked.use_once(&worker, |worker| step(worker, &routes, position))
         };
         // The index stays incomplete, and says so, until the key is deleted or overwritten.

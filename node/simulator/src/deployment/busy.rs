@@ -3,7 +3,7 @@
 //! A busy node still sends heartbeats, so nothing treats it as failed. The invariants are:
 //!
 //! - A promoted asynchronous replica has every write that was delivered to it ([`super::delivery`]).
-//! - A load that has not written prevents no failover and no handover, even if it never ends.
+//! - A load that has not written prevents no promotion or demotion, even if it never ends.
 //! - An asynchronous shard with an idle, complete replica recovers, whatever the other one does.
 //! - A slot keeps its keys, and each shard ends with one primary.
 //!
@@ -24,8 +24,8 @@ use crate::resp::Frame;
 
 pub const CASES: u64 = (EVENTS.len() * Load::ALL.len()) as u64;
 
-/// The time in which an event must complete. A failure takes a second to detect, and a script that
-/// cannot share its keys delays a scan three times, by three seconds each.
+/// The time in which an event must complete. A failure takes a second to detect, and a first
+/// election may fail.
 const EVENT_US_MAX: u64 = 20_000_000;
 /// An event has had its last step if no node's state changes for this long.
 const QUIET_US: u64 = 2_500_000;
@@ -136,8 +136,10 @@ impl Run {
         // The sentinel would undo a switchover that it has not ordered, and lose writes by that.
         self.sentinel = None;
         let busy = self.load_during(plan, |run| Some(Request::send(run.node(receiver), &[&line])));
-        let busy = self.end_unless(busy, load.must_yield());
-        if load.must_yield() {
+        // The replica must catch up first, and its stream waits for a script.
+        let must_complete = load.must_yield() && host == victims.primary;
+        let busy = self.end_unless(busy, must_complete);
+        if must_complete {
             self.retry_for(EVENT_US_MAX, "the switchover completes", |run| {
                 run.primaries(0) == [victims.replica] && run.accepts_write(0)
             });
@@ -162,8 +164,10 @@ impl Run {
         let line = self.migration_command(slot, target.primary);
         let busy =
             self.load_during(plan, |run| Some(Request::send(run.node(source.primary), &[&line])));
-        let busy = self.end_unless(busy, load.must_yield());
-        if load.must_yield() {
+        // The transfer of the keys waits for a script on either primary.
+        let must_complete = load.must_yield() && [source.replica, target.replica].contains(&host);
+        let busy = self.end_unless(busy, must_complete);
+        if must_complete {
             self.retry_for(EVENT_US_MAX, "the handover completes", |run| run.serves(1, slot));
         }
         self.end(busy, plan);

@@ -41,7 +41,7 @@ impl Load {
         Load::ColdRead,
     ];
 
-    /// Whether the node's own work must complete although the load never ends.
+    /// Whether a change of the node's role must complete although the load never ends.
     pub fn must_yield(self) -> bool {
         matches!(self, Load::ReadScript | Load::UndeclaredScript | Load::ReadTransaction)
     }
@@ -95,7 +95,7 @@ impl Run {
         match load {
             Load::LongRead | Load::LongWrite => {
                 let executor = &node.shared.server.executor;
-                threads.extend(std::iter::from_fn(|| executor.try_permit(Work::Command)));
+                threads.extend(std::iter::from_fn(|| executor.try_permit(Work::Unit)));
             }
             Load::ColdRead => self.fleet.hosts[host].set_disk(Disk::Stalled),
             _ => {}

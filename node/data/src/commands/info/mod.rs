@@ -47,6 +47,8 @@ const ALL: [&str; 17] = [
 ];
 /// The sections that a plain INFO omits.
 const NOT_DEFAULT: [&str; 3] = ["commandstats", "latencystats", "ringfort"];
+/// The sections that need no statistics of other workers.
+const WITHOUT_SUMMARY: [&str; 6] = ["server", "tls", "replication", "cpu", "modules", "cluster"];
 const BY_COMMAND: [&str; 3] = ["commandstats", "errorstats", "latencystats"];
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -118,7 +120,10 @@ async fn text(
     steps: fn() -> Steps,
 ) -> String {
     let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
-    let mut summary = Summary::of_node(worker, is_by_command, steps).await;
+    let mut summary = match wanted.iter().all(|section| WITHOUT_SUMMARY.contains(section)) {
+        true => Summary::default(),
+        false => Summary::of_node(worker, is_by_command, steps).await,
+    };
     if wanted.contains(&"memory") {
         summary.add_cluster_links(worker).await;
     }
