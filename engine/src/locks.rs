@@ -314,16 +314,26 @@ impl<N: Node> Worker<N> {
 
     fn suspend(&mut self, index: ConnectionId, stripes: &NumberSet, kind: RequestKind) -> Flow {
         self.stats_mut().lock_waits += 1;
+        self.note_collision(index, stripes);
+        self.enqueue(Request::Connection(index), *stripes, kind);
+        Flow::Wait(Wait::Stripes)
+    }
+
+    /// Tells the balancer that a client competes with other workers for `stripes`. Clients that need
+    /// all stripes always do, whoever holds those now.
+    pub(crate) fn note_collision(&mut self, index: ConnectionId, stripes: &NumberSet) {
         let locks = self.keyspace().lock_set();
         // The lock may be free again by now.
-        let obstacle = locks.find_locked(stripes).or(stripes.iter().next());
-        if let Some(stripe) = obstacle.filter(|stripe| !locks.is_parked(*stripe))
+        let obstacle = || locks.find_locked(stripes).or(stripes.iter().next());
+        let stripe = match *stripes == all_stripes() {
+            true => Some(0),
+            false => obstacle().filter(|stripe| !locks.is_parked(*stripe)),
+        };
+        if let Some(stripe) = stripe
             && self.server().workers() > 1
         {
             self.server_mut().note_collision(index, stripe);
         }
-        self.enqueue(Request::Connection(index), *stripes, kind);
-        Flow::Wait(Wait::Stripes)
     }
 
     /// Removes a closing connection from the lock queue, so that its reservation ends and a new

@@ -264,6 +264,11 @@ impl ParkedRef {
         ParkedRef { parked: Weak::clone(&self.parked), stripes }
     }
 
+    /// Like [`ParkedRef::filter`], without a step for each stripe.
+    pub fn within(&self, stripes: &NumberSet) -> ParkedRef {
+        ParkedRef { parked: Weak::clone(&self.parked), stripes: self.stripes.within(stripes) }
+    }
+
     /// Calls `look` with the changes that have been made in the parked stripes, and are not
     /// published yet.
     pub fn with_changes<T>(&self, look: impl FnOnce(&KeyChanges) -> T) -> T {

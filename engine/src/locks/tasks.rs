@@ -124,7 +124,7 @@ impl TaskGuard {
     /// Borrows `stripes` from the enclosing transaction or script. Releasing the guard does
     /// nothing.
     pub fn of_transaction(enclosing: &ParkedRef, stripes: NumberSet) -> TaskGuard {
-        TaskGuard { parked_ref: enclosing.filter(|stripe| stripes.contains(stripe)), parked: None }
+        TaskGuard { parked_ref: enclosing.within(&stripes), parked: None }
     }
 
     pub fn stripes(&self) -> NumberSet {

@@ -1,10 +1,10 @@
 //! A script's reports: log lines, MONITOR lines, statistics, and entries
 //! of the slow log and ACL LOG.
 //!
-//! A script that restarts must be seen to run once. Its reports are held back until the end of a
-//! time slice, and dropped if it is rolled back first. Holding them longer would hide what a stuck
-//! script is doing. A script that restarts after several slices therefore skips as many reports of
-//! each kind as its first attempt has published.
+//! A script that restarts must be seen to run once. Its reports are held back while it may restart,
+//! and dropped if it is rolled back. Holding them for long would hide what a stuck script is doing. A
+//! script that restarts later therefore skips as many reports of each kind as its first attempt has
+//! published.
 
 use ringfort_commands::table::{Command, OwnedCommand, Spec};
 use ringfort_script::LogLevel;
@@ -15,7 +15,10 @@ use super::host::ScriptState;
 use crate::node::Node;
 use crate::worker::Worker;
 
-/// The memory for held reports, beyond which they are published before the time slice ends.
+/// For how long after its start a script's reports may be held.
+pub const HELD_NS_MAX: u64 = 100_000_000;
+
+/// The memory for held reports, beyond which they are published earlier.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
 enum Report {

@@ -26,7 +26,7 @@ use super::cache::{Digest, Source, digest, read_digest};
 use super::host::{FIRST_SLICE_NS, Restart, ScriptHost, ScriptState};
 use super::libraries::Functions;
 use super::loaded::{LibraryTables, LoadedLibraries};
-use super::reports::Reports;
+use super::reports::{HELD_NS_MAX, Reports};
 use super::running::{KillState, RunningScript};
 use super::undo::Undo;
 use crate::admission::Admission;
@@ -382,7 +382,7 @@ impl<N: Node> Worker<N> {
         command: &Command,
         narrowed: Option<&LockedKeys>,
     ) -> SliceOutcome {
-        let ScriptRun { machine, home, tables, progress, name, .. } = run;
+        let ScriptRun { machine, home, tables, progress, name, started } = run;
         let count = number::parse_count(command.args.at(2)).expect("the script has begun");
         let keys = command.args.from(3).first(count);
         progress.slice_ends = Ticks::now().plus_ns(progress.slice_ns);
@@ -399,7 +399,11 @@ impl<N: Node> Worker<N> {
         if outcome.is_some() && tables.as_ref().is_some_and(|tables| tables.check(machine)) {
             progress.note_library_stateful();
         }
-        if progress.restart.is_none() {
+        let may_still_restart = outcome.is_none()
+            && progress.undo.is_some()
+            && progress.asked.is_none()
+            && Ticks::now().since_ns(*started) < HELD_NS_MAX;
+        if progress.restart.is_none() && !may_still_restart {
             self.publish_reports(progress);
         }
         match (outcome, progress.restart) {

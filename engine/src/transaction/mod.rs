@@ -212,6 +212,7 @@ fn start_with_all<N: Node>(
                 && is_allowed(first.get())
         });
     let stripes = if needs_no_locks { NumberSet::default() } else { all_stripes() };
+    worker.note_collision(index, &stripes);
     let mut execution = Execution::new(worker, connection, exec, transaction, contents);
     spawn(worker, index, connection, exec, Ticks::now(), async move |mut client| {
         let may_write =

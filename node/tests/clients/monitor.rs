@@ -6,7 +6,7 @@ use std::thread;
 
 use crate::common::client::words;
 use crate::common::node::TemporaryDirectory;
-use crate::common::{Client, Node, Random, Reply, Start};
+use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
 fn monitor(node: &Node) -> Client {
     let mut client = node.connect();
@@ -105,6 +105,26 @@ fn monitor_output_can_be_replayed_with_two_workers() {
 #[test]
 fn monitor_output_can_be_replayed_with_four_workers() {
     check_replay(4);
+}
+
+/// Regression: the log and MONITOR showed the attempt that was rolled back.
+#[test]
+fn a_script_that_restarts_after_its_first_slice_shows_its_last_attempt() {
+    let node = Node::ringfort(4);
+    let mut monitor = monitor(&node);
+    let mut attempts = 0;
+    // The first attempt is shown if it takes 100 ms, which it may on a busy machine.
+    eventually("the last attempt is shown", || {
+        attempts += 1;
+        // A changed source has no hint from an earlier restart.
+        let script = format!(
+            "local id = math.random(1e9) redis.call('SET', KEYS[1], id) for _ = 1, 5e5 do end
+            redis.call('SET', 'undeclared', {attempts}) return id"
+        );
+        let stored = node.connect().call(&["EVAL", &script, "1", "key"]).integer();
+        let [_, first, _] = [(); 3].map(|()| line(&mut monitor).1);
+        (first == ["SET", "key", &stored.to_string()]).then_some(())
+    });
 }
 
 /// Regression: the script's commands came first.

@@ -6,7 +6,7 @@ use crate::common::cluster::{
 };
 use crate::common::long_running::{HeldScript, start_endless_script};
 use crate::common::replication::{Server, config_set, wait_until_caught_up};
-use crate::common::{Node, Reply, eventually};
+use crate::common::{Reply, eventually};
 
 const BUSY: Server = Server::Ours(4);
 
