@@ -1,10 +1,10 @@
 //! Keeps a unit that has not written from holding up a change of the node's role.
 //!
 //! Replication and snapshots wait for a unit, as in Redis. But a read-only script may run for ever,
-//! and a promotion, a failover, a slot handover or a shutdown must not wait for it. So while one of
-//! those is in progress, each worker reports the node's own requests that have waited for
-//! `read-conflict-timeout`. A suspended unit in their way is **interrupted**: it fails, unless it has
-//! written.
+//! and a change of role or a slot handover must not wait for it. Nor must a load that refuses all
+//! commands meanwhile, even SCRIPT KILL. So while one of those is in progress, each worker reports
+//! the node's own requests that have waited for `read-conflict-timeout`. A suspended script in their
+//! way is **interrupted**: it fails, unless its unit has written.
 
 use ringfort_commands::table::{Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_resp::error::Error;
@@ -20,7 +20,7 @@ use crate::worker::Worker;
 const PATIENCE_MS: u64 = 10;
 
 pub(crate) const INTERRUPTED: Error = Error::new(
-    "TRYAGAIN Interrupted before any write, because a change of the node's role had to wait for \
+    "TRYAGAIN Interrupted before any write, because a change of role or a load had to wait for \
      it. See read-conflict-timeout",
 );
 
@@ -72,7 +72,10 @@ impl<N: Node> Worker<N> {
         if awaited.is_empty() {
             return;
         }
-        if self.holds().forbid(Actions::DELAY) || N::is_changing_role(self) {
+        if self.holds().forbid(Actions::DELAY)
+            || N::is_changing_role(self)
+            || N::is_data_partial(self)
+        {
             // The request may be queued behind a client's, which waits for other stripes.
             let stripes = self.keyspace().lock_set().reservations().awaited_with(awaited);
             self.post_all(move |worker| worker.interrupt_units(stripes));

@@ -16,7 +16,7 @@ use ringfort_server::{
 
 use crate::Context;
 use crate::buffer_limits::snapshot_bytes_for;
-use crate::link::incoming::is_ahead;
+use crate::link::incoming::{buffer_bytes_max, is_ahead};
 use crate::link::parallel::{plan_ahead, start_plan};
 use crate::link::{
     break_link, break_link_after_error, is_stream_held, may_close_link, note_begun,
@@ -60,7 +60,13 @@ impl<C: Context> PeerHandler<C> for Peers {
 
     fn is_link_ahead(cx: &C, connection: &Connection<C>) -> bool {
         let waits = connection.wait() != Wait::None || FromPrimary::is_held(cx, connection);
-        let bytes_max = if is_planning(connection) { PLAN_BYTES_MAX } else { INPUT_PAUSE_BYTES };
+        let mut bytes_max =
+            if is_planning(connection) { PLAN_BYTES_MAX } else { INPUT_PAUSE_BYTES };
+        // A script may keep the stream waiting for long. Writes that stayed with the primary
+        // meanwhile would be lost if it failed.
+        if cx.replication().is_link_starved {
+            bytes_max = bytes_max.max(buffer_bytes_max(cx));
+        }
         let is_dispatching =
             connection.kind().link().is_some_and(|link| link.parallel.is_dispatching());
         waits && connection.input().len() > bytes_max

@@ -22,6 +22,7 @@ fn increments() -> Vec<u8> {
 /// Starts a local write that blocks the primary's writes to `{b}to`. It adds 1 to that key.
 fn block_stream(replica: &Node) -> HeldScript<'_> {
     config_set(replica, "replica-read-only", "no");
+    config_set(replica, "replica-full-sync-buffer-limit", "1");
     HeldScript::start(replica)
 }
 

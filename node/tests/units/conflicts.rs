@@ -6,9 +6,10 @@ use crate::common::append_only::{kill, run_all, wait_for_info};
 use crate::common::cluster::wait_until_replica_of;
 use crate::common::long_running::{HeldScript, start_endless_script};
 use crate::common::replication::{
-    Server, assert_same_data, config_set, promote, replica_of, wait_until_caught_up,
+    Server, assert_same_data, config_set, follow, promote, replica_of, wait_for_link,
+    wait_until_caught_up,
 };
-use crate::common::{Node, Reply, eventually};
+use crate::common::{Node, Reply, eventually, field_in};
 
 const SERVERS: [Server; 2] = [Server::Ours(1), Server::Ours(4)];
 
@@ -77,6 +78,54 @@ fn a_promotion_interrupts_a_script_and_keeps_the_writes_behind_it() {
             assert!(script.read().error().starts_with("TRYAGAIN"));
             assert_eq!(replica.connect().run("GET {b}to"), Reply::bulk("2"));
         }
+    }
+}
+
+/// Regression: the writes that had not fitted into the sockets were lost with the primary.
+#[test]
+fn a_replica_keeps_receiving_behind_a_script() {
+    const KEYS: usize = 2000;
+    for server in SERVERS {
+        let [mut primary, replica] = pair(server);
+        let script = HeldScript::start_around(&replica, READ_FROM, "");
+        overwrite(&primary, &replica);
+        let set = |number: usize| vec!["SET".to_owned(), number.to_string(), "x".repeat(8000)];
+        primary.connect().pipeline(&Vec::from_iter((0..KEYS).map(set)));
+        eventually("the replica has received the writes", || {
+            let link = replica.connect().run("CLIENT LIST TYPE master").text();
+            let bytes = link.split(" qbuf=").nth(1)?.split(' ').next()?.parse::<usize>().ok()?;
+            (bytes > KEYS * 8000).then_some(())
+        });
+        kill(&mut primary);
+        promote(&replica);
+        assert!(script.read().error().starts_with("TRYAGAIN"));
+        assert_eq!(replica.connect().run("DBSIZE"), Reply::Integer(KEYS as i64 + 3));
+    }
+}
+
+/// Regression: all commands got LOADING while the load waited for the script, even SCRIPT KILL.
+#[test]
+fn a_full_sync_does_not_leave_a_replica_loading_behind_a_script() {
+    for (mode, is_empty) in [("disabled", false), ("swapdb", false), ("on-empty-db", true)] {
+        let [primary, other] = [(); 2].map(|()| Server::Ours(1).node());
+        run_all(&mut primary.connect(), &[if is_empty { "PING" } else { "DEBUG POPULATE 100" }]);
+        let replica = replica_of(&primary, Server::Ours(4));
+        config_set(&replica, "repl-diskless-load", mode);
+        config_set(&replica, "busy-reply-threshold", "0");
+        let mut script = start_endless_script(&replica, &["key"]);
+        follow(&replica, &other);
+        if is_empty {
+            assert!(script.read().error().starts_with("TRYAGAIN"));
+        } else {
+            eventually("the load has had time to begin", || {
+                let info = replica.connect().run("INFO replication").text();
+                field_in(&info, "master_sync_last_io_seconds_ago").filter(|s| *s != "0").map(drop)
+            });
+            assert_eq!(replica.connect().run("EXISTS key:1"), Reply::Integer(1), "{mode}");
+            assert_eq!(replica.connect().run("SCRIPT KILL"), Reply::ok(), "{mode}");
+        }
+        wait_for_link(&replica);
+        assert_same_data(&[&other, &replica]);
     }
 }
 

@@ -69,22 +69,22 @@ fn shutdown_waits_for_a_script_that_is_not_busy() {
 #[test]
 fn a_full_sync_does_not_fail_a_script_that_is_reading() {
     const SCRIPT: &str = "redis.log(redis.LOG_WARNING, 'the script has started')
-        repeat
-            local reply = redis.pcall('OBJECT', 'FREQ', KEYS[1])
-        until type(reply) ~= 'table' or not reply.err:find('LFU')
+        repeat until redis.call('INFO', 'memory'):find('volatile-lfu', 1, true)
         return redis.call('GET', KEYS[1])";
     let [first, second] = [(); 2].map(|()| Server::Ours(1).node());
-    first.connect().run("SET key old");
+    second.connect().run("SET key new");
+    // An empty replica loads the snapshot as it arrives.
     let mut replica = replica_of(&first, Server::Ours(2));
     config_set(&replica, "busy-reply-threshold", "0");
-    config_set(&replica, "repl-diskless-load", "flush-before-load");
+    config_set(&replica, "read-conflict-timeout", "600000");
+    config_set(&replica, "repl-diskless-load", "on-empty-db");
     let mut client = replica.connect();
     client.send_command(&["EVAL_RO", SCRIPT, "1", "key"]);
     assert!(replica.wait_for_log("the script has started"));
     follow(&replica, &second);
     assert!(first_error(&mut replica.connect(), "GET other").starts_with("LOADING"));
     config_set(&replica, "maxmemory-policy", "volatile-lfu");
-    assert_eq!(client.read(), Reply::bulk("old"));
+    assert!(client.read().is_nothing());
 }
 
 /// Regression: a lower limit on strings failed the rest of a transaction that had begun. It applies

@@ -161,7 +161,7 @@ causes! {
     /// be stale.
     SlotGrant => [WRITES, READ] as "slot_migration_in_progress";
     /// A replica replaces its data, which may be quick enough to spare clients a LOADING error.
-    Replacing => [WRITES, LOADED_DATA] as "loading";
+    Replacing => [WRITES, LOADED_DATA, DELAY] as "loading";
     Promotion => [ALL_WRITES, DELAY] as "failover_in_progress";
     /// The cluster has promoted this replica, which would still redirect to the former primary.
     Takeover => [ALL_WRITES, READS, REFUSAL, DELAY] as "failover_in_progress";

@@ -392,11 +392,16 @@ fn new_file(cx: &mut impl Context, load: u64) -> ReceivedFile {
     ReceivedFile { sink, done, path }
 }
 
-fn new_buffer(cx: &impl Context) -> StreamBuffer {
-    let memory_bytes = match cx.config().replication.replica_full_sync_buffer_limit_bytes {
+/// Returns how much of its primary's log a replica keeps in memory while it cannot apply it.
+pub fn buffer_bytes_max(cx: &impl Context) -> usize {
+    match cx.config().replication.replica_full_sync_buffer_limit_bytes {
         0 => DEFAULT_BUFFER_BYTES,
         bytes => bytes as usize,
-    };
+    }
+}
+
+fn new_buffer(cx: &impl Context) -> StreamBuffer {
+    let memory_bytes = buffer_bytes_max(cx);
     // If the file cannot be written, buffer as much in memory as a primary with this node's output
     // limit would have buffered for the replica.
     let memory_bytes_without_file = match cx.server().settings().output_replica.hard_bytes {

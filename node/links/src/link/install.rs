@@ -16,6 +16,7 @@ use std::sync::Arc;
 use ringfort_apply::applier::Applier;
 use ringfort_apply::history::set_primary_doubts;
 use ringfort_core::propagation::dialect::Dialect;
+use ringfort_engine::locks::writes_settled;
 use ringfort_persistence::append_only::rewrite::rewrite_if_due;
 use ringfort_persistence::load::{self, Duplicates, LoadGuard, LoadPass, Loader, StreamPosition};
 use ringfort_persistence::{PersistenceError, snapshot, stored};
@@ -225,6 +226,8 @@ async fn replace_data(
     file: &Arc<std::fs::File>,
     point: SyncPoint,
 ) -> Result<(), PersistenceError> {
+    // Clients would get LOADING while the load waited for a long script.
+    writes_settled(cx).await;
     ringfort_server::notice!("Full sync: discarding the previous data");
     ringfort_server::notice!("{}", log_text::FULL_SYNC_LOADING);
     pause_clients(cx, FILE_PAUSE_MS).await;
