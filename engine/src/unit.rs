@@ -5,8 +5,8 @@
 //! yields.
 //!
 //! A suspended script that needs more than its declared keys needs the whole node. It starts again
-//! with all stripes if it can. Otherwise it is [`Exclusive`], and **widens**: it waits for all stripes
-//! while it holds its keys. This cannot deadlock, because no other unit waits while it holds any.
+//! with all stripes if it can. Otherwise it is [`Exclusive`], and **widens**: it waits for all
+//! stripes while it holds its keys. This cannot deadlock: no other unit waits while it holds any.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};

@@ -38,8 +38,9 @@ impl<R: Role> LongReply<R> {
         self.send_paced(bytes, 0, || false).await
     }
 
-    /// Like [`LongReply::send`]. While a part waits, counts the `source_bytes` of the rest of the reply
-    /// as the client's memory. Disconnects a client that has stopped reading once `is_in_the_way`.
+    /// Like [`LongReply::send`]. While a part waits, counts the `source_bytes` of the rest of the
+    /// reply as the client's memory. Disconnects a client that has stopped reading once
+    /// `is_in_the_way`.
     pub async fn send_paced(
         &self,
         bytes: &[u8],

@@ -7,8 +7,8 @@
 //! permit. The rest are shared.
 //!
 //! A long read whose reply is paced by its client releases its permit, but keeps its thread. It
-//! holds a [`Reader`] for that, which bounds the number of such threads. Once all are in use, a client
-//! that has stopped reading is disconnected, so that it does not keep other reads waiting.
+//! holds a [`Reader`] for that, which bounds the number of such threads. Once all are in use, a
+//! client that has stopped reading is disconnected, so that it does not keep other reads waiting.
 
 use std::pin::pin;
 use std::sync::Arc;
