@@ -57,9 +57,9 @@ fn primary_that_restarts_empty_hands_over_to_its_replica() {
 }
 
 /// Regression: the primary had stopped waiting for the replica, which then synced from it while it
-/// won the election.
+/// won the election. Whether it wins depends on when the primary's next message arrives.
 #[test]
-fn a_late_replica_keeps_its_data_while_it_replaces_a_restarted_primary() {
+fn a_late_replica_keeps_its_data_if_it_replaces_a_restarted_primary() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0)]);
     nodes.iter().for_each(|node| config_set(node, "cluster-node-timeout", "60000"));
     assert_eq!(nodes[0].connect().run("SET b kept"), Reply::ok());
@@ -70,12 +70,16 @@ fn a_late_replica_keeps_its_data_while_it_replaces_a_restarted_primary() {
     nodes[0].start_again();
     eventually("the primary serves", || nodes[0].connect().run("GET b").is_nothing().then_some(()));
     drop(stopped);
-    wait_until_primary(&nodes[3]);
-    wait_until_replica_of(&nodes[0], &nodes[3]);
-    let value = eventually("the slot is served", || {
-        Some(nodes[3].connect().run("GET b")).filter(|reply| !reply.is_error())
+    let has_won = eventually("the replica wins or syncs", || {
+        let is_empty = nodes[3].connect().run("DBSIZE") == Reply::Integer(0);
+        let has_won = is_primary(&nodes[3]);
+        (has_won || is_empty).then_some(has_won)
     });
-    assert_eq!(value, Reply::bulk("kept"));
+    let (primary, replica) = if has_won { (&nodes[3], &nodes[0]) } else { (&nodes[0], &nodes[3]) };
+    wait_until_replica_of(replica, primary);
+    assert_same_data(&[primary, replica]);
+    assert!(is_primary(primary));
+    assert_eq!(primary.connect().run("DBSIZE"), Reply::Integer(has_won.into()));
 }
 
 /// Regression: a restarted primary does not wait for a replica that may not take over. The node
