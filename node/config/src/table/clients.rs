@@ -16,8 +16,8 @@ directives! {
         maxmemory_clients: ClientMemory = "maxmemory-clients", ValueSyntax::Own, 0, "0";
         tracking_table_max_keys: i64 = "tracking-table-max-keys", number(0, LONG_MAX), 0, "1000000";
         busy_reply_threshold_ms: i64 = "busy-reply-threshold" / "lua-time-limit", number(0, LONG_MAX), 0, "5000";
-        /// Ringfort only. The milliseconds for which a script or transaction that has not written may
-        /// [delay replication, a failover or a snapshot](long-commands.md#conflicts-with-the-nodes-own-work).
+        /// Ringfort only. The milliseconds for which a script that has not written may
+        /// [delay a change of role](long-commands.md#conflicts-with-the-nodes-own-work).
         read_conflict_timeout_ms: i64 = "read-conflict-timeout", number(0, LONG_MAX), 0, "1000";
         /// Ringfort only. The Redis version that [clients are told](commands.md#the-reported-version).
         reported_redis_version: RedisVersion = "reported-redis-version", ValueSyntax::Own, IMMUTABLE, "7.4.0";

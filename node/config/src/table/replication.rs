@@ -62,7 +62,8 @@ directives! {
         /// Use a second connection for a full sync with Redis 8.
         repl_rdb_channel: bool = "repl-rdb-channel", ValueSyntax::Own, HIDDEN, "yes";
         /// The memory in which a replica buffers the log during a full sync; the rest goes to a
-        /// temporary file. 0 selects 32 MiB.
+        /// temporary file. It also bounds what a [stalled replica](replication.md#lagging-replicas)
+        /// receives. 0 selects 32 MiB.
         replica_full_sync_buffer_limit_bytes: i64 = "replica-full-sync-buffer-limit", memory(0, LONG_MAX),
             HIDDEN, "0";
         /// The action to take when a command from the primary or the AOF fails; see
