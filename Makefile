@@ -27,6 +27,8 @@ SECONDS ?= 180
 SEARCHES ?= quick
 # The revision from which `make test-upgrade` upgrades: the last release with new formats.
 PREVIOUS ?= f6c2a83
+# The package of `make compare WHAT=specification`.
+SPECIFICATION = redis-benchmarks-specification==0.3.47
 # The Rust of the lints and releases, because each version has new warnings. If empty, the lints use the
 # default toolchain. A rust-toolchain.toml would make every user download this version.
 PINNED_RUST = 1.95
@@ -252,11 +254,12 @@ manual: ## regenerate the manual's tables of commands and directives
 bench: ## run the criterion microbenchmarks; ARGS='filter'
 	$(CARGO) bench --profile dist -p ringfort-bench -- $(ARGS)
 
-compare: $(if $(filter search search-text limit,$(WHAT)),compare-$(WHAT),dist) ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
-	$(if $(filter search search-text limit,$(WHAT)),,$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS))
+compare: compare-$(or $(WHAT),basic) ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
 
 compare-%: dist
 	$(if $(filter limit,$*),$(CARGO) build --profile dist -p ringfort-net --example pong)
+	$(if $(filter specification,$*),python3 -m pip install --quiet --no-deps --upgrade --target perf/out/python $(SPECIFICATION))
+	$(if $(filter libraries,$*),npm ci --prefix perf/libraries --omit=optional --ignore-scripts --no-audit --no-fund)
 	$(CARGO) run --profile dist -p ringfort-perf -- compare $* $(ARGS)
 
 # These lines only list the scenarios in `make help`. They must not be .PHONY, or make skips the pattern rule.
@@ -269,6 +272,8 @@ compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
 compare-tier: ## WHAT=tier: data larger than memory, compared with memcached and fio; ARGS='--only steady-state --steady-seconds 75'
 compare-types: ## WHAT=types: collections and scripts
 compare-commands: ## WHAT=commands: CPU per request across the whole command set
+compare-specification: ## WHAT=specification: the memtier_benchmark workloads of Redis's benchmark specification
+compare-libraries: ## WHAT=libraries: BullMQ, Bull, bee-queue and rate-limiter-flexible
 compare-json: ## WHAT=json: JSON documents and Bloom filters; needs a peer with those modules
 compare-stalls: ## WHAT=stalls: how long a long command delays other clients
 compare-sync: ## WHAT=sync: full sync and live replicas

@@ -7,11 +7,14 @@ mod cache;
 mod cluster;
 mod commands;
 mod durability;
+mod libraries;
 mod limit;
 mod memtier;
 mod metrics;
 mod proxy;
+mod ranked;
 mod sentinel;
+mod specification;
 mod stalls;
 mod sync;
 mod tier;
@@ -48,6 +51,8 @@ const ALL: &[Entry] = &[
     entry::<tier::Tier>(),
     entry::<types::DataTypes>(),
     entry::<commands::Commands>(),
+    entry::<specification::Specification>(),
+    entry::<libraries::Libraries>(),
     entry::<commands::json::Json>(),
     entry::<stalls::Stalls>(),
     entry::<sync::Replication>(),

@@ -8,6 +8,7 @@ use crate::compare::Setup;
 use crate::error::Failure;
 use crate::replication::{replicate, wait_for_link, wait_until_caught_up};
 use crate::scenarios::cluster::assign_all_slots;
+use crate::scenarios::ranked::Contender;
 use crate::server::{Program, Server, free_port};
 
 const FULL_CACHE_OPTIONS: &[&str] = &["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru"];
@@ -42,15 +43,9 @@ pub struct DeployedServer {
 }
 
 impl Deployment {
-    /// Starts `program` with `workers` workers, and returns once it can serve a workload.
-    pub fn start(
-        self,
-        setup: &Setup,
-        program: &Program,
-        workers: usize,
-    ) -> Result<DeployedServer, Failure> {
-        let cpus = &setup.both_cpus()[..workers];
-        let start = |options: &[&str]| setup.start_on(program, cpus, workers, options);
+    /// Starts the contender's server, and returns once it can serve a workload.
+    pub fn start(self, setup: &Setup, contender: &Contender) -> Result<DeployedServer, Failure> {
+        let start = |options: &[&str]| contender.start(setup, options);
         let server = match self {
             Deployment::Standalone => start(&[])?,
             Deployment::Cluster => {
@@ -64,7 +59,7 @@ impl Deployment {
         };
         let mut replica = None;
         if self == Deployment::Replicated {
-            replica = Some(start_replica(setup, program, &server)?);
+            replica = Some(start_replica(setup, contender.program, &server)?);
         }
         Ok(DeployedServer { deployment: self, replica, server })
     }

@@ -1,7 +1,7 @@
 //! The groups of workloads, and the selection of workloads with `--only`.
 
 use super::workload::Workload;
-use super::{applications, libraries, table, units};
+use super::{applications, libraries, scripts, table, units};
 use crate::error::Failure;
 
 /// A table of workloads that the report summarizes separately.
@@ -17,6 +17,7 @@ pub const GROUPS: &[Group] = &[
     Group { name: "command-set", workloads: table::WORKLOADS },
     Group { name: "applications", workloads: applications::WORKLOADS },
     Group { name: "libraries", workloads: libraries::WORKLOADS },
+    Group { name: "scripts", workloads: scripts::WORKLOADS },
     Group { name: "units", workloads: units::WORKLOADS },
 ];
 
@@ -25,6 +26,10 @@ impl Group {
     pub fn contains(&self, name: &str) -> bool {
         self.workloads.iter().any(|workload| workload.name == name)
     }
+}
+
+pub fn group_of(workload: &str) -> Option<&'static str> {
+    GROUPS.iter().find(|group| group.contains(workload)).map(|group| group.name)
 }
 
 /// Returns the workloads that the `--only` values select, or all if there are no values. Fails if a

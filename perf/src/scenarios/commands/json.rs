@@ -2,12 +2,13 @@
 
 use super::deployment::Deployment;
 use super::document::document;
+use super::flush;
 use super::load::PreparedWorkload;
 use super::workload::{CONNECTIONS, PIPELINE, Workload, row};
-use super::{SECTION, flush};
 use crate::client;
 use crate::compare::{Figure, Round, Scenario, Setup};
 use crate::error::Failure;
+use crate::scenarios::ranked::{Contender, SECTION};
 use crate::server::Server;
 
 const DOCUMENTS_400_B: &str = "1000: JSON.SET doc:<n> $ <j400>";
@@ -77,8 +78,9 @@ impl Scenario for Json {
     }
 
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
-        let start = |column: usize| Deployment::Standalone.start(setup, &setup.programs[column], 1);
-        let servers: Vec<_> = (0..setup.programs.len()).map(start).collect::<Result<_, _>>()?;
+        let start =
+            |program| Deployment::Standalone.start(setup, &Contender { program, workers: 1 });
+        let servers: Vec<_> = setup.programs.iter().map(start).collect::<Result<_, _>>()?;
         for workload in WORKLOADS.iter().filter(|_| setup.includes("cpu")) {
             let mut prepared = PreparedWorkload::new(workload, 1)?;
             round.interleave_columns(SECTION, servers.len(), |column| {
@@ -90,7 +92,11 @@ impl Scenario for Json {
         let sizes = [("400 B", 400), ("20 KB", 20_000), ("1 MB", 1_000_000)];
         for (name, bytes) in sizes.into_iter().filter(|_| setup.includes("memory")) {
             round.interleave_columns("Bytes per document", servers.len(), |column| {
-                Ok(vec![Figure::cost(name, 0, bytes_per_document(start(column)?.server(), bytes)?)])
+                Ok(vec![Figure::cost(
+                    name,
+                    0,
+                    bytes_per_document(start(&setup.programs[column])?.server(), bytes)?,
+                )])
             });
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! The whole command set: server CPU per request for four tables of workloads (`table.rs`,
-//! `applications.rs`, `libraries.rs` and `units.rs`), relative to the better peer.
+//! The whole command set: server CPU per request for the workloads of
+//! [`group::GROUPS`], relative to the better peer.
 
 mod applications;
 mod deployment;
@@ -8,25 +8,23 @@ mod group;
 pub mod json;
 mod libraries;
 mod load;
-mod ranking;
+mod scripts;
 mod table;
 mod template;
 mod units;
 mod workload;
 
-use self::deployment::{DeployedServer, Deployment};
-use self::group::select;
+use self::deployment::DeployedServer;
+use self::group::{group_of, select};
 use self::load::PreparedWorkload;
-use self::ranking::Ranking;
 use self::workload::{CONNECTIONS, PIPELINE};
-use super::workers_label;
+use super::ranked::{SECTION, Variants};
 use crate::client;
 use crate::compare::{Figure, Report, Round, Scenario, Setup};
 use crate::error::Failure;
 use crate::machine;
-use crate::server::{Program, Server};
+use crate::server::Server;
 
-const SECTION: &str = "CPU per request";
 /// Enough for the largest pub/sub fan-out.
 const OPEN_FILES: u64 = 4096;
 
@@ -34,21 +32,14 @@ const OPEN_FILES: u64 = 4096;
 ///
 /// --only selects the workloads whose name contains one of its parts, such as ZADD or "1 MB".
 /// "=NAME" selects one workload by its whole name. The parts command-set, applications,
-/// libraries and units select a group.
+/// libraries, scripts and units select a group.
 #[derive(clap::Args)]
 pub struct Commands {
     /// Multiply the sizes of the collections and values.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     scale: u64,
-    /// Skip Ringfort on two workers.
-    #[arg(long)]
-    one_worker: bool,
-}
-
-/// One column of the report.
-struct Contender<'a> {
-    program: &'a Program,
-    workers: usize,
+    #[command(flatten)]
+    variants: Variants,
 }
 
 impl Scenario for Commands {
@@ -63,11 +54,12 @@ impl Scenario for Commands {
             "Each server starts once per round on CPU {}, and is flushed between workloads. The load \
              runs on CPU {}, which Ringfort on two workers also uses, for {} s after a warm-up. \
              It has {CONNECTIONS} connections at pipeline {PIPELINE}, or pipeline 1 for large values \
-             and slow commands; `table.rs`, `applications.rs`, `libraries.rs` and `units.rs` in \
+             and slow commands; the files in \
              `perf/src/scenarios/commands` define each workload. The group *applications* has \
              production settings, cooperating clients and values of medium size. The group \
              *libraries* imitates job queues, rate limiters and other libraries at pipeline 1, and \
-             a job counts as one request. In the group *units*, 64 connections run scripts and \
+             a job counts as one request. The group *scripts* uses cjson, cmsgpack, struct and large \
+             values. In the group *units*, 64 connections run scripts and \
              transactions on one key. Cluster mode, a full cache, an append-only file \
              (AOF) and a replica each get new servers. The replica shares the load's CPU, and its \
              CPU time is not counted. \
@@ -81,20 +73,11 @@ impl Scenario for Commands {
     fn prepare(&self, setup: &Setup) -> Result<Vec<String>, Failure> {
         select(&setup.only)?;
         machine::raise_open_files(OPEN_FILES);
-        let label = |(column, contender): (usize, &Contender)| {
-            let label = contender.start(setup, Deployment::Standalone)?.server().label();
-            let is_peer = column >= self.variants(setup.has_subject);
-            Ok(if is_peer {
-                label
-            } else {
-                format!("{label}, {}", workers_label(contender.workers))
-            })
-        };
-        self.contenders(setup).iter().enumerate().map(label).collect()
+        self.variants.labels(setup)
     }
 
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
-        let contenders = self.contenders(setup);
+        let contenders = self.variants.contenders(setup);
         let mut servers: Vec<Option<DeployedServer>> = contenders.iter().map(|_| None).collect();
         for workload in select(&setup.only)? {
             let mut prepared = PreparedWorkload::new(workload, self.scale)?;
@@ -103,7 +86,7 @@ impl Scenario for Commands {
                 let running = servers[column].take();
                 let deployed = match running {
                     Some(deployed) if deployed.deployment() == workload.deployment => deployed,
-                    _ => contenders[column].start(setup, workload.deployment)?,
+                    _ => workload.deployment.start(setup, &contenders[column])?,
                 };
                 let cpu_us = prepared
                     .measure(&deployed, setup.window())
@@ -117,37 +100,11 @@ impl Scenario for Commands {
     }
 
     fn tables(&self, report: &Report) -> Option<String> {
-        Some(self.ranking(report).markdown())
+        Some(self.variants.ranking(report, group_of).markdown())
     }
 
     fn chart(&self, report: &Report) -> Option<String> {
-        self.ranking(report).svg()
-    }
-}
-
-impl Commands {
-    /// The number of leading report columns that are Ringfort.
-    fn variants(&self, has_subject: bool) -> usize {
-        usize::from(has_subject) * if self.one_worker { 1 } else { 2 }
-    }
-
-    fn contenders<'a>(&self, setup: &'a Setup) -> Vec<Contender<'a>> {
-        let mut all: Vec<_> =
-            setup.programs.iter().map(|program| Contender { program, workers: 1 }).collect();
-        if self.variants(setup.has_subject) == 2 {
-            all.insert(1, Contender { program: &setup.programs[0], workers: 2 });
-        }
-        all
-    }
-
-    fn ranking<'a>(&self, report: &'a Report) -> Ranking<'a> {
-        Ranking::new(report, self.variants(report.baseline.is_some()))
-    }
-}
-
-impl Contender<'_> {
-    fn start(&self, setup: &Setup, deployment: Deployment) -> Result<DeployedServer, Failure> {
-        deployment.start(setup, self.program, self.workers)
+        self.variants.ranking(report, group_of).svg()
     }
 }
 

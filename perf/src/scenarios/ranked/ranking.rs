@@ -1,7 +1,6 @@
 //! Ranks the workloads by Ringfort's CPU time relative to the better peer, and renders the result.
 
 use super::SECTION;
-use super::group::{GROUPS, Group};
 use crate::compare::chart::{self, RINGFORT_COLOR, line, rect, text};
 use crate::compare::{Report, Spread};
 
@@ -16,8 +15,13 @@ const PLOT_TOP: f64 = 90.0;
 const PLOT_HEIGHT: f64 = 300.0;
 const TWO_WORKERS_COLOR: &str = "#0f172a";
 
+/// Returns the group of the workload with this name, if the report summarizes it separately.
+pub type GroupOf = fn(&str) -> Option<&'static str>;
+
 pub struct Ranking<'a> {
     report: &'a Report,
+    /// The groups in the order in which they were measured.
+    groups: Vec<&'static str>,
     /// The number of leading report columns that are Ringfort. The others are peers.
     variants: usize,
     /// Sorted by the ratio of the first variant, highest first. Rows without one come last.
@@ -26,6 +30,7 @@ pub struct Ranking<'a> {
 
 struct Row<'a> {
     name: &'a str,
+    group: Option<&'static str>,
     /// CPU per request in µs, for each report column.
     costs: Vec<Option<Spread>>,
     /// The ratio to the better peer, for each variant.
@@ -41,15 +46,21 @@ struct Summary {
 }
 
 impl<'a> Ranking<'a> {
-    pub fn new(report: &'a Report, variants: usize) -> Self {
+    pub fn new(report: &'a Report, variants: usize, group_of: GroupOf) -> Self {
         let mut rows: Vec<Row> = Vec::new();
         for sample in &report.samples {
             if rows.iter().all(|row| row.name != sample.figure.name) {
-                rows.push(Row::new(report, &sample.figure.name, variants));
+                rows.push(Row::new(report, &sample.figure.name, variants, group_of));
+            }
+        }
+        let mut groups = Vec::new();
+        for group in rows.iter().filter_map(|row| row.group) {
+            if !groups.contains(&group) {
+                groups.push(group);
             }
         }
         rows.sort_by(|a, b| b.ratio(0).unwrap_or(0.0).total_cmp(&a.ratio(0).unwrap_or(0.0)));
-        Ranking { report, variants, rows }
+        Ranking { report, groups, variants, rows }
     }
 
     /// Renders the summary and the sorted table.
@@ -66,9 +77,9 @@ impl<'a> Ranking<'a> {
             }
             let label = &columns[variant];
             lines.push(summary.table_row(label));
-            for group in GROUPS {
+            for group in &self.groups {
                 if let Some(summary) = self.group_summary(group, variant) {
-                    lines.push(summary.table_row(&format!("{label}: {}", group.name)));
+                    lines.push(summary.table_row(&format!("{label}: {group}")));
                 }
             }
         }
@@ -138,8 +149,8 @@ impl<'a> Ranking<'a> {
     }
 
     /// Summarizes one variant's ratios for the workloads of `group`, if it has any.
-    fn group_summary(&self, group: &Group, variant: usize) -> Option<Summary> {
-        let rows = self.rows.iter().filter(|row| group.contains(row.name));
+    fn group_summary(&self, group: &str, variant: usize) -> Option<Summary> {
+        let rows = self.rows.iter().filter(|row| row.group == Some(group));
         let ratios: Vec<_> = rows.filter_map(|row| row.ratio(variant)).collect();
         Summary::of(&ratios)
     }
@@ -154,7 +165,7 @@ impl<'a> Ranking<'a> {
 }
 
 impl<'a> Row<'a> {
-    fn new(report: &Report, name: &'a str, variants: usize) -> Self {
+    fn new(report: &Report, name: &'a str, variants: usize, group_of: GroupOf) -> Self {
         let values = |column| report.values(SECTION, name, column);
         let columns = 0..report.columns.len();
         let costs: Vec<_> = columns.clone().map(|it| Spread::of_rounds(&values(it))).collect();
@@ -162,7 +173,7 @@ impl<'a> Row<'a> {
         let peers = columns.skip(variants).filter_map(|peer| Some((peer, costs[peer]?.median)));
         let better = peers.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(peer, _)| values(peer));
         let ratios = (0..variants).map(|it| Spread::of_ratios(&values(it), better.as_ref()?));
-        Row { name, ratios: ratios.collect(), costs }
+        Row { name, group: group_of(name), ratios: ratios.collect(), costs }
     }
 
     fn ratio(&self, variant: usize) -> Option<f64> {
@@ -223,7 +234,7 @@ mod tests {
 
     #[test]
     fn table_is_sorted_by_the_ratio_to_the_better_peer() {
-        let page = Ranking::new(&example(), 2).markdown();
+        let page = Ranking::new(&example(), 2, |_| None).markdown();
         assert!(
             page.contains("| one | 2 | 0.50× | 50% | 1 |\n| two | 2 | 1.00× | 50% | 1 |"),
             "{page}"
@@ -243,7 +254,9 @@ mod tests {
             round.record(SECTION, 0, Ok(vec![Figure::cost(name, 2, cost)]));
             round.record(SECTION, 1, Ok(vec![Figure::cost(name, 2, 1.0)]));
         }
-        let page = Ranking::new(&report, 1).markdown();
+        let group_of =
+            |name: &str| Some(if name == "PING" { "command-set" } else { "applications" });
+        let page = Ranking::new(&report, 1, group_of).markdown();
         let rows = "| one | 2 | 1.00× | 50% | 1 |\n\
             | one: command-set | 1 | 0.50× | 100% | 0 |\n\
             | one: applications | 1 | 2.00× | 0% | 1 |";
@@ -252,7 +265,7 @@ mod tests {
 
     #[test]
     fn chart_has_a_bar_and_a_dot_per_ratio() {
-        let chart = Ranking::new(&example(), 2).svg().unwrap();
+        let chart = Ranking::new(&example(), 2, |_| None).svg().unwrap();
         assert_eq!(chart.matches(RINGFORT_COLOR).count(), 1 + 2);
         assert_eq!(chart.matches(r#"width="3.0""#).count(), 2);
         assert!(!chart.contains("NaN") && !chart.contains("inf"));
@@ -261,7 +274,7 @@ mod tests {
     #[test]
     fn peers_alone_have_no_summary_or_chart() {
         let report = example();
-        let ranking = Ranking::new(&report, 0);
+        let ranking = Ranking::new(&report, 0, |_| None);
         assert!(!ranking.markdown().contains("ratio"));
         assert_eq!(ranking.svg(), None);
     }
