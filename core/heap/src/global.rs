@@ -52,6 +52,7 @@ pub fn counted_bytes(address: usize, layout: Layout) -> usize {
 }
 
 /// Returns the bytes that are counted for a buffer of `size` bytes outside the data heap.
+#[inline]
 pub fn buffer_bytes(size: usize) -> usize {
     general_bytes(size) as usize
 }

@@ -25,6 +25,7 @@ mod class;
 mod extents;
 mod global;
 mod local;
+pub mod prefetch;
 mod slabs;
 mod system;
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod flags;
 mod interpreter;
 mod libraries;
 mod lua;
+mod memory;
 mod reply;
 mod sandbox;
 mod state_analysis;

@@ -9,10 +9,9 @@
 //! - A Rust function returns its error to [`enter`], which raises it after all values have been
 //!   dropped.
 //!
-//! **Memory** comes from the global allocator and is counted. The limit is enforced while Lua code
-//! runs. If a Rust function exceeds the limit, the script fails when that function returns.
+//! **Memory** comes from a [`LuaMemory`]. Its limit is enforced while Lua code runs. If a Rust
+//! function exceeds the limit, the script fails when that function returns.
 
-use std::alloc::{Layout, alloc, dealloc, realloc};
 use std::any::Any;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::marker::PhantomData;
@@ -20,8 +19,9 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use mlua_sys::{self as ffi, lua_State};
-use ringfort_heap::counted_bytes;
 use ringfort_resp::text::printf::as_lua;
+
+use crate::memory::LuaMemory;
 
 /// The Lua standard libraries that are exposed to scripts, at least in part.
 #[derive(Clone, Copy, Debug)]
@@ -121,22 +121,12 @@ const KEPT: usize = 11;
 
 /// Data attached to a Lua state: memory accounting, and the context that Rust functions need.
 struct LuaStateData {
-    used_bytes: usize,
-    limit_bytes: usize,
-    /// Whether the Lua memory limit is suspended because Rust code is running.
-    is_limit_suspended: bool,
+    heap: LuaMemory,
     /// The embedder's data attached to a Lua state, which Rust functions called from Lua get from
     /// [`Stack::context`].
     context: Rc<dyn Any>,
     pulse: PeriodicHook,
     kept: [u64; KEPT],
-}
-
-/// The alignment that Lua needs: that of a number or a pointer.
-const ALIGN: usize = 8;
-
-fn layout(bytes: usize) -> Layout {
-    Layout::from_size_align(bytes, ALIGN).expect("size was checked or allocated before")
 }
 
 unsafe extern "C" fn allocate(
@@ -146,41 +136,9 @@ unsafe extern "C" fn allocate(
     new_bytes: usize,
 ) -> *mut c_void {
     // SAFETY: `LuaState::new` passed this pointer to Lua, and it stays valid as long as the state.
-    // No other reference to it exists while Lua calls the allocator.
-    let memory = unsafe { &mut *memory.cast::<LuaStateData>() };
-    if old.is_null() && new_bytes == 0 {
-        // Lua frees the absent parts of each table.
-        return old;
-    }
-    let old_bytes = if old.is_null() { 0 } else { old_bytes };
-    // Count as the heap does, so that INFO attributes its rounding to Lua.
-    let counted =
-        |block: usize, bytes| if bytes == 0 { 0 } else { counted_bytes(block, layout(bytes)) };
-    let other_bytes = memory.used_bytes - counted(old.addr(), old_bytes);
-    if new_bytes == 0 {
-        // SAFETY: Lua only frees blocks from this allocator, and passes their original size.
-        unsafe { dealloc(old.cast(), layout(old_bytes)) };
-        memory.used_bytes = other_bytes;
-        return std::ptr::null_mut();
-    }
-    let used_bytes = other_bytes + new_bytes;
-    let is_refused =
-        !memory.is_limit_suspended && used_bytes > memory.limit_bytes && new_bytes > old_bytes;
-    if is_refused || new_bytes > isize::MAX as usize - ALIGN {
-        return std::ptr::null_mut();
-    }
-    // SAFETY: The new size is not zero, and `old` is null or was allocated here with size
-    // `old_bytes`.
-    let new = unsafe {
-        match old_bytes {
-            0 => alloc(layout(new_bytes)),
-            _ => realloc(old.cast(), layout(old_bytes), new_bytes),
-        }
-    };
-    if !new.is_null() {
-        memory.used_bytes = other_bytes + counted(new.addr(), new_bytes);
-    }
-    new.cast()
+    // No other reference to it exists while Lua calls the allocator. Lua passes only blocks from
+    // there, with their sizes.
+    unsafe { (*memory.cast::<LuaStateData>()).heap.resize(old.cast(), old_bytes, new_bytes).cast() }
 }
 
 /// Returns the [`LuaStateData`] attached to a live Lua state.
@@ -200,9 +158,7 @@ pub struct LuaState {
 impl LuaState {
     pub fn new(limit_bytes: usize, pulse: PeriodicHook, context: Rc<dyn Any>) -> LuaState {
         let memory = Box::new(LuaStateData {
-            used_bytes: 0,
-            limit_bytes,
-            is_limit_suspended: true,
+            heap: LuaMemory::new(limit_bytes),
             context,
             pulse,
             kept: [0; KEPT],
@@ -228,9 +184,10 @@ impl LuaState {
         Stack { lua: self.lua, state: PhantomData }
     }
 
+    /// Returns the state's memory, including its free blocks.
     pub fn used_bytes(&self) -> usize {
         // SAFETY: `memory` lives as long as `self`, and Lua is not running.
-        unsafe { (*self.memory).used_bytes }
+        unsafe { (*self.memory).heap.total_bytes() }
     }
 
     /// Makes Lua call the periodic hook, which can suspend or abort the script, every
@@ -250,7 +207,7 @@ unsafe extern "C-unwind" fn count_hook(lua: *mut lua_State, _: *mut ffi::lua_Deb
         let mut stack = Stack { lua, state: PhantomData };
         let memory = memory_of(lua);
         // SAFETY: `memory` lives as long as the state, and only this thread accesses it.
-        unsafe { (*memory).is_limit_suspended = true };
+        unsafe { (*memory).heap.is_limit_suspended = true };
         let result = stack.pulse();
         if let Err(LuaError::Message(text) | LuaError::End(text)) = &result {
             stack.push_bytes(text);
@@ -261,7 +218,7 @@ unsafe extern "C-unwind" fn count_hook(lua: *mut lua_State, _: *mut ffi::lua_Deb
             if result.is_err() {
                 ffi::lua_sethook(lua, Some(count_hook), ffi::LUA_MASKCOUNT, 1);
             }
-            (*memory).is_limit_suspended = false;
+            (*memory).heap.is_limit_suspended = false;
         }
         result.is_ok()
     }
@@ -305,7 +262,7 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
         let function: F = unsafe { std::ptr::NonNull::dangling().read() };
         let memory = memory_of(lua);
         // SAFETY: `memory` lives as long as the state, and only this thread accesses it.
-        unsafe { (*memory).is_limit_suspended = true };
+        unsafe { (*memory).heap.is_limit_suspended = true };
         let mut stack = Stack { lua, state: PhantomData };
         let results = function(&mut stack).map_err(|raise| match raise {
             LuaError::Value => {}
@@ -323,7 +280,7 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
             }
         });
         // SAFETY: as above.
-        let is_over = || unsafe { (*memory).used_bytes > (*memory).limit_bytes };
+        let is_over = || unsafe { (*memory).heap.is_exceeded() };
         if is_over() {
             stack.collect_garbage();
         }
@@ -335,7 +292,7 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
             results
         };
         // SAFETY: as above.
-        unsafe { (*memory).is_limit_suspended = false };
+        unsafe { (*memory).heap.is_limit_suspended = false };
         results
     }
     match run::<F>(lua) {
@@ -383,6 +340,7 @@ impl Stack<'_> {
         }
     }
 
+    #[inline]
     pub fn kind(&self, at: c_int) -> LuaType {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         match unsafe { ffi::lua_type(self.lua, at) } {
@@ -412,9 +370,14 @@ impl Stack<'_> {
     }
 
     /// Returns the value at Lua stack index `at` if it is a number or a numeric string.
+    #[inline]
     pub fn number(&self, at: c_int) -> Option<f64> {
         // SAFETY: The state is alive; see the note on `impl Stack`.
-        unsafe { (ffi::lua_isnumber(self.lua, at) != 0).then(|| ffi::lua_tonumber(self.lua, at)) }
+        unsafe {
+            // Lua returns zero for other values.
+            let number = ffi::lua_tonumber(self.lua, at);
+            (number != 0.0 || ffi::lua_isnumber(self.lua, at) != 0).then_some(number)
+        }
     }
 
     /// Returns the bytes of the value at `at` if it is a string. Numbers are not converted.
@@ -738,9 +701,9 @@ impl Stack<'_> {
         let memory = memory_of(self.lua);
         // SAFETY: see above; the call is protected, so no `longjmp` crosses this frame.
         let status = unsafe {
-            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
+            let was_lifted = std::mem::replace(&mut (*memory).heap.is_limit_suspended, false);
             let status = ffi::lua_pcall(self.lua, arguments, results, handler);
-            (*memory).is_limit_suspended = was_lifted;
+            (*memory).heap.is_limit_suspended = was_lifted;
             status
         };
         if status == ffi::LUA_OK { Ok(()) } else { Err(LuaError::Value) }
@@ -839,9 +802,9 @@ impl Stack<'_> {
             }
             ffi::lua_xmove(self.lua, coroutine, arguments);
             lua_setlevel(self.lua, coroutine);
-            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
+            let was_lifted = std::mem::replace(&mut (*memory).heap.is_limit_suspended, false);
             let status = ffi::lua_resume_(coroutine, arguments);
-            (*memory).is_limit_suspended = was_lifted;
+            (*memory).heap.is_limit_suspended = was_lifted;
             if !matches!(status, ffi::LUA_OK | ffi::LUA_YIELD) {
                 ffi::lua_xmove(coroutine, self.lua, 1);
                 return Err(LuaError::Value);
@@ -876,9 +839,9 @@ impl Stack<'_> {
         let (lua, memory) = (self.lua, memory_of(self.lua));
         // SAFETY: see above; the parser runs in protected mode.
         let parse = || unsafe {
-            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
+            let was_lifted = std::mem::replace(&mut (*memory).heap.is_limit_suspended, false);
             let status = ffi::luaL_loadbuffer(lua, start, length, name.as_ptr());
-            (*memory).is_limit_suspended = was_lifted;
+            (*memory).heap.is_limit_suspended = was_lifted;
             status
         };
         let mut status = parse();
@@ -894,16 +857,16 @@ impl Stack<'_> {
 
     pub fn used_bytes(&self) -> usize {
         // SAFETY: The state is alive; see the note on `impl Stack`.
-        unsafe { (*memory_of(self.lua)).used_bytes }
+        unsafe { (*memory_of(self.lua)).heap.used_bytes }
     }
 
     /// Checks that `bytes` more bytes fit within the memory limit, collecting garbage first if
     /// necessary. Call this before a large allocation.
+    #[inline]
     pub fn afford(&self, bytes: usize) -> Result<(), LuaError> {
         let memory = memory_of(self.lua);
         // SAFETY: The state is alive; see the note on `impl Stack`.
-        let is_short =
-            || unsafe { (*memory).limit_bytes.saturating_sub((*memory).used_bytes) < bytes };
+        let is_short = || unsafe { (*memory).heap.available_bytes() < bytes };
         if is_short() {
             self.pulse()?;
             // SAFETY: see above; values on the stack are not collected.
@@ -912,10 +875,13 @@ impl Stack<'_> {
         if is_short() { Err(LuaError::new("not enough memory")) } else { Ok(()) }
     }
 
-    /// Runs Lua's garbage collector.
+    /// Runs Lua's garbage collector, and returns the free memory to the heap.
     pub fn collect_garbage(&mut self) {
         // SAFETY: see above; no finalizers exist that could fail.
-        unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
+        unsafe {
+            ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0);
+            (*memory_of(self.lua)).heap.trim();
+        }
     }
 
     /// Runs a short step of Lua's garbage collector. Returns whether that has ended a cycle.

@@ -75,10 +75,30 @@ fn push_list<'r>(
     stack.push_table(count, 0);
     for index in 1..=count {
         stack.spend(index, rest.len())?;
-        rest = push(stack, rest)?;
+        rest = match split_short_string(rest) {
+            Some((text, rest)) => {
+                stack.push_bytes(text);
+                rest
+            }
+            None => push(stack, rest)?,
+        };
         stack.set_element(-2, index);
     }
     Ok(rest)
+}
+
+/// Splits off a bulk string of less than 100 bytes, as most elements are.
+#[inline]
+fn split_short_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = match bytes {
+        [b'$', ones @ b'0'..=b'9', b'\r', _, rest @ ..] => (ones - b'0', rest),
+        [b'$', tens @ b'0'..=b'9', ones, b'\r', _, rest @ ..] => {
+            ((tens - b'0') * 10 + (ones - b'0'), rest)
+        }
+        _ => return None,
+    };
+    let (text, rest) = rest.split_at_checked(length.into())?;
+    Some((text, rest.get(2..)?))
 }
 
 /// Parses `count` entries of a RESP map (if `is_map`) or set from `rest`, and pushes them as a Lua

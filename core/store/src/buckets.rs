@@ -35,7 +35,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_collections::defrag::Mover;
 
 use super::epoch;
-use super::prefetch::{LINE_BYTES, prefetch};
+use ringfort_heap::prefetch::{LINE_BYTES, prefetch};
 
 /// The number of 64-bit words, each of which can point to one entry, in a hash table bucket.
 pub(super) const WORDS: usize = 8;

@@ -47,7 +47,6 @@ mod locks;
 pub mod number_set;
 mod point_read;
 mod position;
-mod prefetch;
 pub mod random;
 pub mod rdb;
 mod reservations;
@@ -80,10 +79,10 @@ pub use locks::{
     Exclusive, KeyLockId, KeySet, LockSet, Refusal, SavedLockSet, StripeLocks, Waiter,
 };
 pub use point_read::{POINT_READ_BYTES_MAX, POINT_READ_KEYS_MAX, PointRead, PointReadLimits};
-pub use prefetch::{prefetch, prefetch_to_write};
 pub use reservations::Priority;
 pub use reservations::Reservations;
 pub use ringfort_collections::key::{Fingerprint, Hasher, Key};
+pub use ringfort_heap::prefetch::{prefetch, prefetch_to_write};
 pub use scan::Cursor;
 pub use stripe_access::OwnedStripes;
 pub use value::{Collection, Encoding, LargeValue, Packing, StringValue, Type, Value};

@@ -32,9 +32,9 @@ pub(super) use waiter::WaitList;
 pub use waiter::Waiter;
 pub(super) use waiting::Awaited;
 
-use super::prefetch::{prefetch, prefetch_to_write};
 use super::reservations::{Priority, Reservations};
 use crate::number_set::{NumberCells, NumberSet};
+use ringfort_heap::prefetch::{prefetch, prefetch_to_write};
 
 mod keys;
 mod lock;

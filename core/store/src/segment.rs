@@ -11,8 +11,8 @@ use super::buckets::{
     bucket_counts, capacity,
 };
 use super::entry::{EntryRef, OwnedEntry};
-use super::prefetch::{LINE_BYTES, prefetch};
 use crate::random::{below, next_random};
+use ringfort_heap::prefetch::{LINE_BYTES, prefetch};
 
 /// A bounded part of a hash table, which is resized as a whole. It owns its entries.
 pub(super) struct Segment {

@@ -21,13 +21,13 @@ use super::buckets::BucketAddress;
 use super::counters::{StripeCounters, add_dataset_bytes};
 use super::epoch::{self, EpochGuard};
 use super::locks::LockSet;
-use super::prefetch::prefetch;
 use super::stripe_data::StripeData;
 use super::stripe_tables::StripeTables;
 use super::table::SlotTable;
 use super::table_address::TableAddress;
 use crate::Key;
 use crate::number_set::NumberSet;
+use ringfort_heap::prefetch::prefetch;
 
 /// The storage of one database, which the workers of a node share. It is allocated when the
 /// database gets its first key.

@@ -64,6 +64,9 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     if let Some(integer) = parse_integer(text) {
         return Some(integer as f64);
     }
+    if let Some(value) = parse_short_decimal(text) {
+        return Some(value);
+    }
     let text = std::str::from_utf8(text).ok()?;
     if text.is_empty() || text.len() > 5 * 1024 {
         return None;
@@ -84,6 +87,29 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
         return None;
     }
     Some(value)
+}
+
+/// Parses up to 15 digits with a point and an optional minus sign. The digits and the power of ten
+/// are exact as doubles, so their quotient is correctly rounded.
+#[inline]
+pub fn parse_short_decimal(text: &[u8]) -> Option<f64> {
+    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+    if !(2..=16).contains(&unsigned.len()) {
+        return None;
+    }
+    let (mut digits, mut divisor) = (0i64, None);
+    for &byte in unsigned {
+        match byte {
+            b'0'..=b'9' => {
+                digits = digits * 10 + i64::from(byte - b'0');
+                divisor = divisor.map(|divisor: i64| divisor * 10);
+            }
+            b'.' if divisor.is_none() => divisor = Some(1),
+            _ => return None,
+        }
+    }
+    let magnitude = digits as f64 / divisor? as f64;
+    Some(if unsigned.len() < text.len() { -magnitude } else { magnitude })
 }
 
 fn parse_hex_double(text: &str) -> Option<f64> {

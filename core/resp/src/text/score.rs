@@ -106,32 +106,10 @@ fn format_short(score: f64) -> Option<ScoreText> {
     Some(text)
 }
 
-/// Parses a stored score like [`number::parse_double`], but faster for a short plain decimal.
+/// Parses a stored score like [`number::parse_double`], but does not try an integer first.
 #[inline]
 pub fn parse(text: &[u8]) -> Option<f64> {
-    parse_short(text).or_else(|| number::parse_double(text))
-}
-
-/// Parses up to 15 digits with a point and an optional minus sign. The digits and the power of ten
-/// are exact as doubles, so their quotient is correctly rounded.
-fn parse_short(text: &[u8]) -> Option<f64> {
-    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
-    if !(2..=16).contains(&unsigned.len()) {
-        return None;
-    }
-    let (mut digits, mut divisor) = (0i64, None);
-    for &byte in unsigned {
-        match byte {
-            b'0'..=b'9' => {
-                digits = digits * 10 + i64::from(byte - b'0');
-                divisor = divisor.map(|divisor: i64| divisor * 10);
-            }
-            b'.' if divisor.is_none() => divisor = Some(1),
-            _ => return None,
-        }
-    }
-    let magnitude = digits as f64 / divisor? as f64;
-    Some(if unsigned.len() < text.len() { -magnitude } else { magnitude })
+    number::parse_short_decimal(text).or_else(|| number::parse_double(text))
 }
 
 fn format_digits(score: f64) -> ScoreText {

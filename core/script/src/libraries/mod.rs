@@ -20,3 +20,6 @@ pub mod kept {
     /// The first of ten, one for each setting.
     pub const JSON: usize = 1;
 }
+
+/// The initial capacity of an encoder's output, which a typical document then never outgrows.
+const DOCUMENT_BYTES: usize = 2048;

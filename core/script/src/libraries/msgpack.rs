@@ -3,6 +3,7 @@
 //! Matches the behaviour of lua-cmsgpack 0.4.0 in Redis 7.0: the binary and extension types are not
 //! supported, and large unsigned integers decode as negative numbers.
 
+use super::DOCUMENT_BYTES;
 use super::arguments::{integer, integer_or, text, truncated};
 use crate::lua::{LuaError, LuaType, Results, Stack};
 
@@ -36,7 +37,7 @@ fn pack(stack: &mut Stack) -> Results {
     if stack.reserve(count).is_err() {
         return Err(LuaError::argument(0, "pack", "Too many arguments for MessagePack pack."));
     }
-    let mut packer = Packer::default();
+    let mut packer = Packer { packed: Vec::with_capacity(DOCUMENT_BYTES), steps: 0 };
     for at in 1..=count {
         stack.push_copy(at);
         packer.write(stack, 0)?;
@@ -45,7 +46,6 @@ fn pack(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-#[derive(Default)]
 struct Packer {
     packed: Vec<u8>,
     steps: usize,
@@ -201,7 +201,7 @@ fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
     }
     let is_all = limit == 0 && offset == 0;
     let limit = if is_all { i64::MAX } else { limit };
-    let mut unpacker = Unpacker { at: offset as usize, steps: 0 };
+    let mut unpacker = Unpacker::new(offset as usize);
     let mut count = 0;
     while unpacker.at < length && i64::from(count) < limit {
         unpacker.push_value(stack)?;
@@ -224,6 +224,9 @@ fn reserve(stack: &mut Stack, what: &str) -> Result<(), LuaError> {
 struct Unpacker {
     at: usize,
     steps: usize,
+    /// A copy of the string from `window_at` on, because each access to Lua is a call.
+    window: Vec<u8>,
+    window_at: usize,
 }
 
 /// The result of reading one MessagePack item.
@@ -248,6 +251,13 @@ struct UnpackFrame {
 }
 
 impl Unpacker {
+    /// Small, because `unpack_one` may read a single byte of a long string.
+    const WINDOW_BYTES: usize = 512;
+
+    fn new(at: usize) -> Unpacker {
+        Unpacker { at, steps: 0, window: Vec::new(), window_at: at }
+    }
+
     /// Decodes one MessagePack value and pushes it on the Lua stack. Uses an explicit stack instead
     /// of recursion, because the script controls the nesting depth.
     fn push_value(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
@@ -331,19 +341,36 @@ impl Unpacker {
 
     fn push_string(&mut self, stack: &mut Stack, length: usize) -> Result<(), LuaError> {
         let end = self.at + length;
-        if end > stack.len(1) {
-            return Err(missing());
+        match self.copied().get(..length) {
+            Some(text) => stack.push_bytes(text),
+            None if end > stack.len(1) => return Err(missing()),
+            None => stack.push_part(1, self.at..end)?,
         }
-        stack.push_part(1, self.at..end)?;
         self.at = end;
         Ok(())
     }
 
+    #[inline]
     fn take<const N: usize>(&mut self, stack: &Stack) -> Result<[u8; N], LuaError> {
-        let rest = stack.bytes(1).unwrap_or_default().get(self.at..).unwrap_or_default();
-        let taken = rest.first_chunk().ok_or_else(missing)?;
+        if self.copied().len() < N {
+            self.move_window(stack);
+        }
+        let taken = *self.copied().first_chunk().ok_or_else(missing)?;
         self.at += N;
-        Ok(*taken)
+        Ok(taken)
+    }
+
+    /// Returns the unread part of the window.
+    fn copied(&self) -> &[u8] {
+        self.window.get(self.at - self.window_at..).unwrap_or_default()
+    }
+
+    #[cold]
+    fn move_window(&mut self, stack: &Stack) {
+        let rest = stack.bytes(1).unwrap_or_default().get(self.at..).unwrap_or_default();
+        self.window.clear();
+        self.window.extend_from_slice(&rest[..rest.len().min(Self::WINDOW_BYTES)]);
+        self.window_at = self.at;
     }
 }
 
@@ -387,6 +414,17 @@ mod tests {
     fn check(source: &str, result: Result<&[u8], &str>) {
         let found = crate::testing::run("cmsgpack", push, source);
         assert_eq!(found, result.map(<[u8]>::to_vec).map_err(str::to_owned), "{source}");
+    }
+
+    #[test]
+    fn values_may_cross_the_end_of_the_window() {
+        let source = "for shift = 0, 600 do
+                local values = {('x'):rep(shift), 0.1, 'text', 70000, ('y'):rep(700), 3}
+                local copy = cmsgpack.unpack(cmsgpack.pack(values))
+                for at = 1, #values do assert(copy[at] == values[at]) end
+            end
+            return 'same'";
+        check(source, Ok(b"same"));
     }
 
     fn packs(values: &str, packed: &[u8]) {

@@ -61,31 +61,50 @@ impl FormatItem {
     }
 }
 
+const WINDOW_BYTES: usize = 16;
+
 /// A cursor over the format string that a script passed as the first argument to a `struct` library
 /// function.
 struct Format {
     at: usize,
+    /// A copy of the part of the string that contains `at`, because each access to Lua is a call.
+    window: [u8; WINDOW_BYTES],
     is_big_endian: bool,
     alignment: usize,
 }
 
 impl Format {
-    fn new() -> Format {
-        Format { at: 0, is_big_endian: false, alignment: 1 }
+    fn new(stack: &Stack) -> Format {
+        Format { at: 0, window: Format::window(stack, 0), is_big_endian: false, alignment: 1 }
     }
 
-    fn byte(&self, stack: &Stack) -> Option<u8> {
-        stack.bytes(1)?.get(self.at).copied().filter(|byte| *byte != 0)
+    /// Returns the bytes from `start` on, padded with the zeros that end a format.
+    fn window(stack: &Stack, start: usize) -> [u8; WINDOW_BYTES] {
+        let rest = stack.bytes(1).and_then(|format| format.get(start..)).unwrap_or_default();
+        let mut window = [0; WINDOW_BYTES];
+        window.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
+        window
     }
 
+    fn byte(&self) -> Option<u8> {
+        Some(self.window[self.at % WINDOW_BYTES]).filter(|byte| *byte != 0)
+    }
+
+    #[inline]
     fn advance(&mut self, stack: &Stack) -> Result<(), LuaError> {
         self.at += 1;
-        if self.at.is_multiple_of(10_000) { stack.pulse() } else { Ok(()) }
+        if self.at.is_multiple_of(WINDOW_BYTES) { self.refill(stack) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn refill(&mut self, stack: &Stack) -> Result<(), LuaError> {
+        self.window = Format::window(stack, self.at);
+        if self.at.is_multiple_of(512 * WINDOW_BYTES) { stack.pulse() } else { Ok(()) }
     }
 
     fn number(&mut self, stack: &Stack, default: usize) -> Result<usize, LuaError> {
         let mut number = None;
-        while let Some(digit @ b'0'..=b'9') = self.byte(stack) {
+        while let Some(digit @ b'0'..=b'9') = self.byte() {
             let larger = number.unwrap_or(0) * 10 + usize::from(digit - b'0');
             if larger > i32::MAX as usize {
                 return Err(LuaError::new("integral size overflow"));
@@ -96,8 +115,9 @@ impl Format {
         Ok(number.unwrap_or(default))
     }
 
+    #[inline(always)]
     fn next(&mut self, stack: &Stack) -> Result<Option<FormatItem>, LuaError> {
-        let Some(letter) = self.byte(stack) else { return Ok(None) };
+        let Some(letter) = self.byte() else { return Ok(None) };
         self.advance(stack)?;
         let integer = |size| FormatItem::Integer { size, is_signed: letter.is_ascii_lowercase() };
         Ok(Some(match letter {
@@ -154,24 +174,16 @@ impl Format {
         Ok(())
     }
 
-    /// Appends a number's little-endian `bytes` to `result`, reversed if the `struct.pack` format
-    /// selects big-endian.
-    fn append(&self, result: &mut Vec<u8>, bytes: &[u8]) {
-        let start = result.len();
-        result.extend_from_slice(bytes);
-        if self.is_big_endian {
-            result[start..].reverse();
-        }
+    /// Appends `bits` as a number of `size` bytes, in the format's byte order.
+    fn append(&self, result: &mut Vec<u8>, bits: u64, size: usize) {
+        let bytes = (0..size).map(|at| bits.unbounded_shr(8 * at as u32) as u8);
+        if self.is_big_endian { result.extend(bytes.rev()) } else { result.extend(bytes) }
     }
 
-    /// Converts `bytes` from the format's byte order to little-endian, zero-extended to `N` bytes.
-    fn ordered<const N: usize>(&self, bytes: &[u8]) -> [u8; N] {
-        let mut ordered = [0; N];
-        ordered[..bytes.len()].copy_from_slice(bytes);
-        if self.is_big_endian {
-            ordered[..bytes.len()].reverse();
-        }
-        ordered
+    /// Returns the least significant eight of a number's `bytes`, which are in the format's order.
+    fn bits(&self, bytes: &[u8]) -> u64 {
+        let add = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
+        if self.is_big_endian { bytes.iter().fold(0, add) } else { bytes.iter().rfold(0, add) }
     }
 }
 
@@ -191,24 +203,20 @@ fn pack(stack: &mut Stack) -> Results {
     text(stack, 1)?;
     // A missing argument is reported as nil.
     stack.push_nil();
-    let mut format = Format::new();
-    let mut result = Vec::new();
+    let mut format = Format::new(stack);
+    let mut result = Vec::with_capacity(64);
     let mut argument = 2;
     while let Some(item) = format.next(stack)? {
         result.resize(result.len() + format.padding(item, result.len()), 0);
         match item {
             FormatItem::Integer { size, .. } => {
-                let mut bytes = [0; SIZE_MAX];
-                bytes[..8].copy_from_slice(&to_unsigned(number(stack, argument)?).to_le_bytes());
-                format.append(&mut result, &bytes[..size]);
+                format.append(&mut result, to_unsigned(number(stack, argument)?), size);
             }
             FormatItem::Float => {
-                let bytes = (number(stack, argument)? as f32).to_le_bytes();
-                format.append(&mut result, &bytes);
+                let bits = (number(stack, argument)? as f32).to_bits();
+                format.append(&mut result, bits.into(), 4);
             }
-            FormatItem::Double => {
-                format.append(&mut result, &number(stack, argument)?.to_le_bytes())
-            }
+            FormatItem::Double => format.append(&mut result, number(stack, argument)?.to_bits(), 8),
             FormatItem::Blank => result.push(0),
             FormatItem::Bytes(size) => {
                 text(stack, argument)?;
@@ -243,7 +251,7 @@ fn unpack(stack: &mut Stack) -> Results {
     let Some(mut position) = (integer_or(stack, 3, 1)? as usize).checked_sub(1) else {
         return Err(refused(stack, 3, "offset must be 1 or greater"));
     };
-    let mut format = Format::new();
+    let mut format = Format::new(stack);
     let mut results = 0;
     let check = |stack: &Stack, position: usize, size: usize| match position.checked_add(size) {
         Some(end) if end <= length => Ok(position..end),
@@ -252,17 +260,20 @@ fn unpack(stack: &mut Stack) -> Results {
     while let Some(item) = format.next(stack)? {
         position = position.saturating_add(format.padding(item, position));
         let mut part = check(stack, position, item.size())?;
-        stack.reserve(2).map_err(|_| LuaError::new("stack overflow (too many results)"))?;
+        // A function starts with 20 free slots.
+        if results >= 16 {
+            stack.reserve(2).map_err(|_| LuaError::new("stack overflow (too many results)"))?;
+        }
         let data = stack.bytes(2).unwrap_or_default();
         let bytes = &data[part.clone()];
         match item {
             FormatItem::Integer { size, is_signed } => {
-                stack.push_number(integer(&format.ordered(bytes), size, is_signed));
+                stack.push_number(integer(format.bits(bytes), size, is_signed));
             }
             FormatItem::Float => {
-                stack.push_number(f32::from_le_bytes(format.ordered(bytes)).into())
+                stack.push_number(f32::from_bits(format.bits(bytes) as u32).into())
             }
-            FormatItem::Double => stack.push_number(f64::from_le_bytes(format.ordered(bytes))),
+            FormatItem::Double => stack.push_number(f64::from_bits(format.bits(bytes))),
             FormatItem::Bytes(size) => {
                 if size == 0 {
                     let Some(size) = stack.number(-1).filter(|_| results > 0) else {
@@ -291,9 +302,8 @@ fn unpack(stack: &mut Stack) -> Results {
     Ok(results + 1)
 }
 
-/// Decodes a little-endian integer of `size` bytes. Only the first eight bytes are significant.
-fn integer(bytes: &[u8; SIZE_MAX], size: usize, is_signed: bool) -> f64 {
-    let value = u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"));
+/// Converts an integer that had `size` bytes.
+fn integer(value: u64, size: usize, is_signed: bool) -> f64 {
     if !is_signed {
         return value as f64;
     }
@@ -303,7 +313,7 @@ fn integer(bytes: &[u8; SIZE_MAX], size: usize, is_signed: bool) -> f64 {
 
 fn size(stack: &mut Stack) -> Results {
     text(stack, 1)?;
-    let mut format = Format::new();
+    let mut format = Format::new(stack);
     let mut position = 0;
     while let Some(item) = format.next(stack)? {
         match item {

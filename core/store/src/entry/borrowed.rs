@@ -23,8 +23,8 @@ use crate::layout::{
     ACCESS_MAX, EXPIRES_BIT, EntryShape, HEADER_BYTES, KEY_LENGTH_FOLLOWS, KEY_LENGTH_SHIFT,
     KIND_SHIFT, LENGTH_BYTES, PHASE_BIT, StorageKind, VALUE_LENGTH_FOLLOWS, VALUE_LENGTH_SHIFT,
 };
-use crate::prefetch::{LINE_BYTES, prefetch};
 use crate::value::{Packing, StringValue, Type, Value};
+use ringfort_heap::prefetch::{LINE_BYTES, prefetch};
 
 /// Copying a long string would stall the worker. So a copy of an entry shares a string of at least
 /// this many bytes with the original.

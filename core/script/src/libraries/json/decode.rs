@@ -260,7 +260,7 @@ impl Decoder<'_> {
         self.unescaped.clear();
         loop {
             let rest = self.json.get(self.at..).unwrap_or_default();
-            let length = memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
+            let length = plain_length(rest);
             self.at += length;
             match self.byte(self.at) {
                 b'"' => {
@@ -324,6 +324,13 @@ impl Decoder<'_> {
         let digits = self.json.get(at..at + 6)?.strip_prefix(b"\\u")?;
         digits.iter().try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)?))
     }
+}
+
+/// Returns the number of bytes before the first quote, backslash or NUL.
+fn plain_length(text: &[u8]) -> usize {
+    // Most strings end before a vectorized search would pay off.
+    let short = text.iter().take(8).position(|byte| matches!(byte, b'"' | b'\\' | 0));
+    short.or_else(|| memchr3(b'"', b'\\', 0, text)).unwrap_or(text.len())
 }
 
 fn read_number(text: &[u8]) -> (usize, Token<'static>) {

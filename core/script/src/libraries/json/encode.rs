@@ -2,10 +2,11 @@
 
 use std::io::Write as _;
 
-use ringfort_resp::text::printf::general;
+use ringfort_resp::text::printf::write_general;
 
 use super::ARRAY_MARK;
 use super::settings::Setting;
+use crate::libraries::DOCUMENT_BYTES;
 use crate::libraries::arguments::refused;
 use crate::lua::{LuaError, LuaType, Results, Stack};
 
@@ -14,8 +15,7 @@ pub fn encode(stack: &mut Stack) -> Results {
         return Err(refused(stack, 1, "expected 1 argument"));
     }
     let mut encoder = Encoder {
-        // Room for a typical document, which would otherwise be reallocated six times.
-        json: Vec::with_capacity(512),
+        json: Vec::with_capacity(DOCUMENT_BYTES),
         steps: 0,
         depth_max: Setting::EncodeDepthMax.get(stack) as usize,
         sparse_is_object: Setting::SparseIsObject.get(stack) != 0,
@@ -189,23 +189,13 @@ impl Encoder {
 
     fn write_number(&mut self, stack: &Stack, at: i32) -> Result<(), LuaError> {
         let number = stack.number(at).unwrap_or_default();
-        let is_short = number.abs() < 10_f64.powi(self.precision as i32);
-        if is_short
-            && number as i64 as f64 == number
-            && (number != 0.0 || number.is_sign_positive())
-        {
-            // Fast path for integers. The output is the same as from `general`.
-            write!(self.json, "{}", number as i64).expect("writing to a Vec cannot fail");
-            return Ok(());
-        }
-        let text = match self.invalid_numbers {
-            _ if number.is_finite() => general(number, self.precision),
+        match self.invalid_numbers {
+            _ if number.is_finite() => write_general(&mut self.json, number, self.precision),
             0 => return Err(refuse(stack, at, "must not be NaN or Inf")),
-            1 if number.is_nan() => "nan".to_owned(),
-            1 => general(number, self.precision),
-            _ => "null".to_owned(),
-        };
-        self.json.extend_from_slice(text.as_bytes());
+            1 if number.is_nan() => self.json.extend_from_slice(b"nan"),
+            1 => write_general(&mut self.json, number, self.precision),
+            _ => self.json.extend_from_slice(b"null"),
+        }
         Ok(())
     }
 

@@ -1,6 +1,8 @@
 //! Parses numbers like C's `strtod`, which accepts more than JSON does: hexadecimal, infinity and
 //! NaN.
 
+use ringfort_resp::text::number::{parse_integer, parse_short_decimal};
+
 /// Returns whether `text` starts like a number that is not valid JSON: a leading `+` or zero,
 /// hexadecimal, `inf` or `nan`.
 pub fn is_foreign(text: &[u8]) -> bool {
@@ -55,7 +57,9 @@ fn read_decimal(text: &[u8]) -> Option<(usize, f64)> {
         return None;
     }
     length += exponent_length(&text[length..], b'e');
-    let number = std::str::from_utf8(&text[..length]).ok()?.parse().ok()?;
+    let text = &text[..length];
+    let short = parse_integer(text).map(|it| it as f64).or_else(|| parse_short_decimal(text));
+    let number = short.or_else(|| std::str::from_utf8(text).ok()?.parse().ok())?;
     Some((length, number))
 }
 

@@ -1,7 +1,7 @@
 //! CPU prefetch hints.
 
 /// The size of a cache line, in bytes.
-pub(super) const LINE_BYTES: usize = 64;
+pub const LINE_BYTES: usize = 64;
 
 /// Like [`prefetch`], for a cache line that is about to be written.
 #[inline]
