@@ -11,7 +11,7 @@ use ringfort_server::reported_version;
 
 use super::cache::{Digest, Source};
 use super::error::SourceError;
-use super::hints::NodeHints;
+use super::hints::Hints;
 use super::libraries::{Functions, Library};
 use super::loaded::{LibraryTables, LoadedLibraries, check_library_in};
 use crate::node::Node;
@@ -26,7 +26,7 @@ const SUSPENDED_MAX: usize = 4;
 pub struct Scripts {
     all: Vec<Compiled>,
     pub(super) functions: FactReader<Functions>,
-    pub(crate) hints: NodeHints,
+    pub(crate) hints: Hints,
     /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
     pub may_debug: bool,
 }

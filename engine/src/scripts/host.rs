@@ -21,6 +21,7 @@ use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction}
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Exclusive, Fingerprint};
 
+use super::hints::Hint;
 use super::reports::Reports;
 use super::running::RunningScript;
 use super::undo::Undo;
@@ -198,7 +199,7 @@ impl<N: Node> ScriptHost<'_, N> {
         // While a script was suspended, other clients have written the keys that it has not locked.
         // Their expiry times and stream IDs could lie in the script's future.
         if !holds_node && (needs_node || self.narrowed.is_some()) {
-            worker.scripts_mut().hints.add(self.script);
+            worker.scripts_mut().hints.add(self.script, Hint::WholeNode);
             return Err(self.restart_or_widen(Restart::AllStripes));
         }
         if needs_node {

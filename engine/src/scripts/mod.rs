@@ -9,7 +9,7 @@
 //! | [`inline`] | the scripts of a transaction that is not a task |
 //! | [`time_slices`] | runs one script from start to end, in time slices |
 //! | [`host`] | the commands that a script calls |
-//! | [`hints`] | the scripts that are likely to need the whole node |
+//! | [`hints`] | the scripts that are likely to need the whole node, or no undo log |
 //! | [`undo`] | rolls back a script that has to restart |
 //! | [`reports`] | keeps a restart from repeating its log lines and statistics |
 //! | [`running`] | long-running scripts: BUSY and SCRIPT KILL |

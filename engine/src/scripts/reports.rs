@@ -76,6 +76,11 @@ pub struct KeyCounters([u64; 3]);
 
 impl Reports {
     fn push(&mut self, report: Report, owned_bytes: usize) {
+        /// Growing in small steps would take longer than most commands of a script.
+        const FIRST_CAPACITY: usize = 32;
+        if self.held.is_empty() {
+            self.held.reserve(FIRST_CAPACITY);
+        }
         self.held.push(report);
         self.held_bytes += size_of::<Report>() + owned_bytes;
     }

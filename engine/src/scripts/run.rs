@@ -21,9 +21,11 @@ use ringfort_server::conditions::until;
 use ringfort_server::{ConnectionId, Flow, Role, Service};
 use ringfort_store::number_set::NumberSet;
 
+use super::hints::Hint;
 use super::host::{Asked, DeferredCommand, Restart, SLICE_NS};
 use super::reports::ReportCounts;
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
+use super::undo::Undo;
 use crate::client::Client;
 use crate::conflicts::{INTERRUPTED, Progress};
 use crate::execute::CommandContext;
@@ -104,7 +106,8 @@ pub fn start<N: Node>(
     let out_of_memory = worker.make_room_if(caller, |worker| worker.may_write(command)).is_err();
     let mut attempt = Attempt::new(which, out_of_memory);
     // On a single worker, locking all stripes costs nothing and spares the script its undo log.
-    let is_hinted = worker.scripts().hints.has(command);
+    let hint = worker.scripts().hints.get(command);
+    let is_hinted = hint == Some(Hint::WholeNode);
     let is_exclusive = is_hinted || worker.keyspace().lock_set().has_everything();
     if !is_exclusive && worker.scripts().is_full() {
         // All interpreters are in use. Locking all stripes waits for the suspended scripts.
@@ -143,14 +146,15 @@ pub fn start<N: Node>(
         Err(error) => return locked.fail(connection, command, error),
     };
 
-    if is_hinted {
-        locked.scripts_mut().hints.count_call(command);
-        locked.count_node_lock(command.spec.name);
-        run.progress.other_keys = None;
+    if let Some(hint) = hint {
+        follow_hint(&mut locked, &mut run, command, hint);
     }
 
     let mut effects = Effects::default();
     let outcome = locked.record(&mut effects, |worker| worker.step(&mut run, command, None));
+    if !is_exclusive {
+        review_undo(&mut locked, &run, command, &outcome);
+    }
     if run.progress.was_denied {
         locked.server().complete_acl_log_entries(connection);
     }
@@ -189,6 +193,45 @@ pub fn start<N: Node>(
                 continue_in_task(client, locks, run, command, attempt)
             })
         }
+    }
+}
+
+fn follow_hint<N: Node>(
+    worker: &mut Worker<N>,
+    run: &mut ScriptRun,
+    command: &Command,
+    hint: Hint,
+) {
+    worker.scripts_mut().hints.count_call(command);
+    let progress = &mut run.progress;
+    match hint {
+        Hint::WholeNode => {
+            worker.count_node_lock(command.spec.name);
+            progress.other_keys = None;
+        }
+        // An undo log costs less than spinning for the lock.
+        Hint::NoUndo if worker.keyspace().lock_set().is_exclusive_held() => {}
+        Hint::NoUndo if progress.undo.is_none() || progress.uses_copied_library => {}
+        Hint::NoUndo => {
+            progress.exclusive = worker.try_exclusive();
+            progress.undo.take_if(|_| progress.exclusive.is_some());
+        }
+    }
+}
+
+/// Decides from a script's first time slice whether its next calls try to do without an undo log.
+#[inline]
+fn review_undo<N: Node>(
+    worker: &mut Worker<N>,
+    run: &ScriptRun,
+    command: &Command,
+    outcome: &SliceOutcome,
+) {
+    let hints = &mut worker.scripts_mut().hints;
+    if !matches!(outcome, SliceOutcome::Ended(_)) || !run.stays_within_keys() {
+        hints.remove(command, Hint::NoUndo);
+    } else if run.progress.undo.as_ref().is_some_and(Undo::is_costly) {
+        hints.add(command, Hint::NoUndo);
     }
 }
 
@@ -286,7 +329,7 @@ async fn run_again<N: Node>(
     let command = &command.get();
     client.worker.borrow_mut().stats_mut().transactions += 1;
     // A script that has only waited too long for its locks may still narrow them.
-    let mut needs_node = client.worker.borrow().scripts().hints.has(command);
+    let mut needs_node = client.worker.borrow().scripts().hints.needs_node(command);
     loop {
         let locked = match client.enter_again(std::iter::once(*command)).await {
             Ok(locked) => locked,

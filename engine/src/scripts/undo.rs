@@ -87,6 +87,12 @@ fn shares_parts(entry: EntryRef) -> bool {
 }
 
 impl Undo {
+    /// Whether the copies, or those of the shared parts, may have taken longer than a short script.
+    pub fn is_costly(&self) -> bool {
+        const COSTLY_BYTES: usize = 8 << 10;
+        self.bytes + self.shared_bytes > COSTLY_BYTES
+    }
+
     fn has_saved(&self, database: usize, hash: u64, key: &[u8]) -> bool {
         let is_same = |saved: &UndoEntry| {
             saved.hash == hash && saved.database == database && saved.key() == key

@@ -151,7 +151,7 @@ fn follows_hint<'c, N: Node>(
 ) -> bool {
     let hints = &mut worker.scripts_mut().hints;
     let mut scripts = commands.filter(|command| matches!(command.spec.handler, Handler::Script(_)));
-    let Some(hinted) = scripts.find(|script| hints.has(script)) else { return false };
+    let Some(hinted) = scripts.find(|script| hints.needs_node(script)) else { return false };
     hints.count_call(&hinted);
     true
 }

@@ -157,6 +157,41 @@ fn concurrent_transactions_with_scripts_lose_nothing() {
     });
 }
 
+/// A script that changes a large value runs without an undo log for a while. It must still be atomic
+/// when a later call needs an undeclared key or the whole node.
+#[test]
+fn a_script_on_a_large_value_that_sometimes_needs_more_runs_once() {
+    const SOURCE: &str = "redis.call('HINCRBY', KEYS[1], 'count', 1)
+        if ARGV[1] == '7' then redis.call('INCR', 'undeclared') end
+        if ARGV[1] == '9' then redis.call('DBSIZE') end
+        return redis.call('INCR', KEYS[2])";
+    const FILL: &str = "for n = 1, 20000 do redis.call('HSET', KEYS[1], n, n) end";
+    let node = Node::ringfort(4);
+    let mut reader = node.connect();
+    reader.call(&["EVAL", FILL, "1", "large"]);
+    run_all(&mut reader, &["HSET large count 0", "SET counter 0"]);
+    let rounds = 10 * scaled(50) as i64;
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            let mut client = node.connect();
+            scope.spawn(move || {
+                for round in 0..rounds {
+                    let step = (round % 10).to_string();
+                    client.call(&["EVAL", SOURCE, "2", "large", "counter", &step]).number();
+                }
+            });
+        }
+        eventually("all scripts have run", || {
+            let lines = ["MULTI", "HGET large count", "GET counter", "EXEC"].map(words);
+            let replies = reader.pipeline(&lines);
+            let counts = replies[3].members();
+            assert_eq!(counts[0].number(), counts[1].number());
+            (counts[0].number() == 8 * rounds).then_some(())
+        });
+    });
+    assert_eq!(reader.run("GET undeclared").number(), 8 * rounds / 10);
+}
+
 #[test]
 fn whole_node_locks_are_counted_by_command() {
     let node = Node::ringfort(4);

@@ -31,7 +31,7 @@ impl LockSet {
         parked.or_else(|| stripes.iter().find(is_held))
     }
 
-    pub(crate) fn is_exclusive_held(&self) -> bool {
+    pub fn is_exclusive_held(&self) -> bool {
         self.exclusive.is_held()
     }
 
