@@ -131,6 +131,7 @@ fn sleep_if_idle<R: Role>(
     if role.server_mut().sockets_mut().has_work() || has_work(role) || tasks.are_woken() {
         return Ok(());
     }
+    role.server_mut().note_idle();
     if role.server().should_spin() {
         let from = ringfort_net::clock::monotonic_us();
         let fruitful = spin.spin(|| role.server_mut().sockets_mut().find_work() || has_work(role));

@@ -436,6 +436,11 @@ impl<R: Service> Server<R> {
         times.into_iter().flatten().fold(until_us, u64::min)
     }
 
+    #[inline]
+    pub(crate) fn note_idle(&mut self) {
+        self.activity.note_idle();
+    }
+
     /// Returns whether spinning before a sleep pays off. It does not while a TLS handshake thread
     /// may be waiting for this CPU.
     #[inline]

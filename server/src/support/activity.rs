@@ -4,7 +4,8 @@
 //! With only a few, each waits for its reply before sending more, so a worker that sleeps in
 //! between adds latency and spinning pays off. With many, requests accumulate while the worker
 //! sleeps, which is cheaper than spinning and does no harm. Nor does spinning pay off between long
-//! transfers, next to which a wake-up is short.
+//! transfers, next to which a wake-up is short, or for a client that sends without waiting for its
+//! replies, as those do that share one connection among many callers.
 //!
 //! The windows also identify a **bulk sender** on a worker whose other clients send small requests.
 //! Those would wait while the kernel copies all of the bulk sender's data, so it is read in steps.
@@ -14,6 +15,8 @@
 pub struct ConnectionActivity {
     /// The window in which the connection was last counted.
     window: u32,
+    /// The step in which it last had input.
+    step: u32,
     /// The last window in which it has filled receive buffers, and how many.
     bulk_window: u32,
     full_buffers: u8,
@@ -32,6 +35,8 @@ pub struct Activity {
     small_window: u32,
     /// The number of sends in this event loop iteration.
     sends: u32,
+    /// Counts the iterations, and the waits between them.
+    step: u32,
 }
 
 impl Activity {
@@ -46,6 +51,7 @@ impl Activity {
     /// Called at the start of each event loop iteration.
     pub fn tick(&mut self, now_us: u64) {
         self.sends = 0;
+        self.step = self.step.wrapping_add(1);
         if now_us - self.started_us >= Self::WINDOW_US {
             self.started_us = now_us;
             self.window = self.window.wrapping_add(1);
@@ -57,6 +63,10 @@ impl Activity {
     #[inline]
     pub fn note_received(&mut self, connection: &mut ConnectionActivity, bytes: usize) -> bool {
         let is_in_the_way = bytes >= Self::BUFFER_BYTES && self.note_full_buffer(connection, bytes);
+        // A reply is sent when the next iteration's input is collected, so this input precedes it.
+        if std::mem::replace(&mut connection.step, self.step) == self.step.wrapping_sub(1) {
+            self.rule_out_spinning();
+        }
         if connection.window != self.window {
             connection.window = self.window;
             self.counted += 1;
@@ -98,8 +108,19 @@ impl Activity {
     fn note_transfer(&mut self, bytes: usize) {
         const LONG_BYTES: usize = 16 << 10;
         if bytes >= LONG_BYTES {
-            self.counted = self.counted.max(Self::FEW + 1);
+            self.rule_out_spinning();
         }
+    }
+
+    #[inline]
+    fn rule_out_spinning(&mut self) {
+        self.counted = self.counted.max(Self::FEW + 1);
+    }
+
+    /// Records that the worker has run out of work.
+    #[inline]
+    pub fn note_idle(&mut self) {
+        self.step = self.step.wrapping_add(1);
     }
 
     /// Returns whether only a few connections were active in the current and the previous time
@@ -143,6 +164,22 @@ mod tests {
         assert_eq!(run(1000, 8, false), Activity::RECENT as usize - 1);
         run(Activity::RECENT, 0, true);
         assert_eq!(run(1000, 7, true), 0);
+    }
+
+    #[test]
+    fn a_client_that_does_not_wait_for_its_replies_is_not_low_activity() {
+        for waits in [true, false] {
+            let (mut activity, mut connection) =
+                (Activity::default(), ConnectionActivity::default());
+            for now_us in 0..10 {
+                if waits {
+                    activity.note_idle();
+                }
+                activity.tick(now_us);
+                activity.note_received(&mut connection, 100);
+            }
+            assert_eq!(activity.is_low(), waits);
+        }
     }
 
     #[test]
