@@ -111,7 +111,7 @@ impl ScanFilter {
         self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive))
     }
 
-    fn shows(&self, entry: &EntryRef) -> bool {
+    pub fn shows(&self, entry: &EntryRef) -> bool {
         self.type_name.as_ref().is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name()))
             && self.matches(entry.key())
     }

@@ -279,9 +279,12 @@ impl Database {
         self.stripes.own_counters().map(|counters| counters.field_expiries.get()).sum()
     }
 
-    /// Returns the counts of the owned stripes, from one pass over them.
+    /// Returns the counts of all stripes, from one pass over them. They are exact only if no other
+    /// worker is writing.
     pub fn totals(&self) -> DatabaseTotals {
-        self.stripes.own_counters().fold(DatabaseTotals::default(), DatabaseTotals::with)
+        let counters =
+            self.stripes.used().iter().filter_map(|stripe| self.stripes.counters(stripe));
+        counters.fold(DatabaseTotals::default(), DatabaseTotals::with)
     }
 
     /// Returns the number of streams that need RDB 14, in the stripes that this worker owns.
@@ -695,22 +698,35 @@ impl Database {
     /// all `u64` values.
     pub fn random(&self, random: u64) -> Option<EntryRef<'_>> {
         let mut found = None;
-        self.sample(random, 1, false, |entry| found = Some(entry));
+        let is_own = |(stripe, _): &(usize, usize)| self.stripes.own.has(*stripe);
+        let stripes = self.stripe_lens(false).filter(is_own).collect();
+        self.sample_among(stripes, random, 1, false, |entry| found = Some(entry));
         found
     }
 
-    /// Visits up to `limit` consecutive entries of this worker's own stripes, starting at one that
-    /// the number `random` picks uniformly, and returns their number. With `expiring_only`, visits
-    /// only entries with a TTL. Skips stripes that other workers have locked.
+    /// Visits up to `limit` consecutive entries, starting at one that the number `random` picks
+    /// uniformly, and returns their number. With `expiring_only`, visits only entries with a TTL.
+    /// Skips stripes that other workers have locked.
     pub fn sample<'a>(
         &'a self,
         random: u64,
         limit: usize,
         expiring_only: bool,
+        f: impl FnMut(EntryRef<'a>),
+    ) -> usize {
+        let stripes = self.stripe_lens(expiring_only).collect();
+        self.sample_among(stripes, random, limit, expiring_only, f)
+    }
+
+    /// Like [`Self::sample`], within `stripes`, which are given with their lengths.
+    fn sample_among<'a>(
+        &'a self,
+        stripes: Vec<(usize, usize)>,
+        random: u64,
+        limit: usize,
+        expiring_only: bool,
         mut f: impl FnMut(EntryRef<'a>),
     ) -> usize {
-        let is_own = |(stripe, _): &(usize, usize)| self.stripes.own.has(*stripe);
-        let stripes: Vec<_> = self.stripe_lens(expiring_only).filter(is_own).collect();
         let lens = || stripes.iter().map(|(_, len)| *len);
         if stripes.is_empty() {
             return 0;

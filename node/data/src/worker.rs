@@ -93,7 +93,7 @@ impl ringfort_engine::Node for DataNode {
     ) -> bool {
         match which {
             NodeCommand::Cluster => commands::repeat_slots(worker, connection, args),
-            _ => commands::answer_at_once(worker, connection, which),
+            _ => commands::answer_at_once(worker, connection, which, args),
         }
     }
 

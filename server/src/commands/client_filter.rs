@@ -1,12 +1,16 @@
 //! The filters of CLIENT LIST and CLIENT KILL: those of Redis, and the further ones of Valkey 9.
 
+use std::collections::BTreeSet;
+
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number::parse_integer;
 
 use crate::connection::description::{ClientType, flags};
+use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::Peers;
 use crate::connection::state::Connection;
+use crate::connection::table::Connections;
 use crate::state::settings::Settings;
 
 /// The letters that FLAGS accepts. Some name states that a client never has here.
@@ -87,15 +91,42 @@ impl ClientFilter {
         })
     }
 
+    /// Returns one worker's matching connections.
+    pub(super) fn select<R: Peers>(
+        &self,
+        connections: &Connections<R>,
+        caller: u64,
+        now_ms: u64,
+    ) -> Vec<ConnectionId> {
+        let mut found = self.candidates(connections);
+        found.retain(|index| {
+            connections
+                .get(*index)
+                .is_some_and(|connection| self.matches(connection, caller, now_ms))
+        });
+        found
+    }
+
+    /// Rules out most connections cheaply, if the filter names its clients.
+    fn candidates<R: Peers>(&self, connections: &Connections<R>) -> Vec<ConnectionId> {
+        if let Some(ids) = self.ids() {
+            let distinct: BTreeSet<_> = ids.iter().collect();
+            return distinct.into_iter().filter_map(|id| connections.client_index(*id)).collect();
+        }
+        let address = self.conditions.iter().find_map(|condition| match condition {
+            (Condition::Address(address), true) => Some(address),
+            _ => None,
+        });
+        let may_match = |connection: &Connection<R>| {
+            address.is_none_or(|address| connection.peer().as_bytes() == address)
+        };
+        connections.iter().filter(|(_, it)| may_match(it)).map(|(index, _)| index).collect()
+    }
+
     /// `caller` is the ID of the client that runs the command. No filter matches an outgoing
     /// connection on which this process is the client, or a link that the role hides, such as an AOF
     /// replay.
-    pub(super) fn matches<R: Peers>(
-        &self,
-        connection: &Connection<R>,
-        caller: u64,
-        now_ms: u64,
-    ) -> bool {
+    fn matches<R: Peers>(&self, connection: &Connection<R>, caller: u64, now_ms: u64) -> bool {
         let kind = connection.kind();
         !kind.is_peer()
             && (R::LISTS_LINKS || kind.link().is_none())

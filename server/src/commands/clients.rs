@@ -10,7 +10,6 @@ use ringfort_resp::text::number;
 use ringfort_sort::ColdSort;
 
 use crate::commands::client_filter::{ClientFilter, FilterUse};
-use crate::connection::id::ConnectionId;
 use crate::connection::state::Unblock;
 use crate::features::holds;
 use crate::role::client::Client;
@@ -36,13 +35,12 @@ pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8
     let parts = on_all_workers(&client.worker, move |worker| {
         let now = worker.server().now();
         let connections = worker.server().connections();
-        let shown = connections
-            .iter()
-            .filter(|(_, connection)| on_workers.matches(connection, asking, now.mono_ms()));
-        let lines = shown.map(|(_, connection)| {
-            let bytes = if connection.id() == asking { argument_bytes } else { 0 };
-            (connection.id(), connection.list_line(now, bytes))
-        });
+        let shown = on_workers.select(connections, asking, now.mono_ms());
+        let lines =
+            shown.into_iter().filter_map(|index| connections.get(index)).map(|connection| {
+                let bytes = if connection.id() == asking { argument_bytes } else { 0 };
+                (connection.id(), connection.list_line(now, bytes))
+            });
         lines.collect::<Vec<_>>()
     })
     .await;
@@ -78,10 +76,9 @@ pub async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8
     let first_new_id = client.worker.borrow().server().shared().next_client.load(Relaxed);
     let killed: usize = on_all_workers(&client.worker, move |worker| {
         let now_ms = worker.server().now().mono_ms();
-        let connections = worker.server().connections().iter();
-        let existing = connections.filter(|(_, connection)| connection.id() < first_new_id);
-        let found = existing.filter(|(_, connection)| filter.matches(connection, killer, now_ms));
-        let found: Vec<ConnectionId> = found.map(|(index, _)| index).collect();
+        let connections = worker.server().connections();
+        let mut found = filter.select(connections, killer, now_ms);
+        found.retain(|index| connections.get(*index).is_some_and(|it| it.id() < first_new_id));
         found.iter().for_each(|index| close::kill(worker, *index, killer));
         found.len()
     })

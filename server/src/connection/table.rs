@@ -126,6 +126,10 @@ impl<R: Peers> Connections<R> {
         self.entries[index.0 as usize].generation
     }
 
+    pub fn get(&self, index: ConnectionId) -> Option<&Connection<R>> {
+        self.entries.get(index.0 as usize)?.connection.as_deref()
+    }
+
     #[inline]
     pub fn get_mut(&mut self, index: ConnectionId) -> Option<&mut Connection<R>> {
         self.entries.get_mut(index.0 as usize)?.connection.as_deref_mut()
@@ -155,7 +159,7 @@ impl<R: Peers> Connections<R> {
     /// Returns a shared reference to the connection with client ID `id`. Returns `None` also while
     /// it is taken out of the table.
     pub(crate) fn client_in_place(&self, id: u64) -> Option<&Connection<R>> {
-        self.entries[self.client_index(id)?.0 as usize].connection.as_deref()
+        self.get(self.client_index(id)?)
     }
 
     pub fn client_index(&self, id: u64) -> Option<ConnectionId> {

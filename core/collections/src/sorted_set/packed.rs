@@ -148,6 +148,14 @@ impl<'a> Iterator for Pairs<'a> {
         let (member, score) = (self.0.next()?, self.0.next()?);
         Some(Pair { member, score: score_of(score), position })
     }
+
+    #[inline]
+    fn nth(&mut self, skipped: usize) -> Option<Pair<'a>> {
+        for _ in 0..skipped {
+            self.0.nth(1)?;
+        }
+        self.next()
+    }
 }
 
 impl DoubleEndedIterator for Pairs<'_> {
@@ -225,7 +233,14 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         if view.iter().next_back().is_none_or(|last| is_before(&last)) {
             return end;
         }
-        view.iter().find(|pair| !is_before(pair)).map_or(end, |pair| pair.position)
+        // Passing a pair costs much less than parsing its score, so only every eighth one is parsed
+        // until the position is near.
+        let mut rest = view.iter();
+        let mut ahead = rest.clone();
+        while ahead.nth(7).is_some_and(|pair| is_before(&pair)) {
+            rest = ahead.clone();
+        }
+        rest.find(|pair| !is_before(pair)).map_or(end, |pair| pair.position)
     }
 
     /// Appends a new member, which must sort after all others.

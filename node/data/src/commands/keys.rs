@@ -53,6 +53,21 @@ pub(super) struct Part {
 }
 
 impl Part {
+    /// Creates a part with room for a typical scan that examines `count` keys.
+    pub(super) fn for_scan(count: usize) -> Part {
+        Part { count: 0, bytes: Vec::with_capacity(32 * (count.min(240) + 16)) }
+    }
+
+    pub(super) fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Writes the keys as a whole array.
+    pub(super) fn write(&self, reply: &mut Reply) {
+        reply.array(self.count);
+        reply.raw(&self.bytes);
+    }
+
     pub(super) fn add(&mut self, key: &[u8]) {
         self.count += 1;
         Reply::new(&mut self.bytes, Protocol::Resp2).bulk(key);

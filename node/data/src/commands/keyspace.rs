@@ -50,11 +50,12 @@ fn expiry_clock(caller: Caller, now: i64) -> i64 {
     if caller.sees_expired() { i64::MIN } else { now }
 }
 
-/// Answers DBSIZE or RANDOMKEY if that needs no wait, and returns whether it did.
+/// Answers DBSIZE, RANDOMKEY or SCAN if that needs no wait, and returns whether it did.
 pub fn answer_at_once(
     worker: &mut Worker,
     connection: &mut Connection,
     which: NodeCommand,
+    args: &Args,
 ) -> bool {
     let (database, caller) = (connection.session().database, connection.session().caller);
     let answered = match which {
@@ -64,6 +65,10 @@ pub fn answer_at_once(
         NodeCommand::Randomkey => {
             draw_key_at_once(worker, database, caller).map(|key| connection.reply().bulk(&key))
         }
+        NodeCommand::Scan => scan_at_once(worker, database, caller, args).map(|(cursor, found)| {
+            write_cursor(&mut connection.reply(), cursor);
+            found.write(&mut connection.reply());
+        }),
         _ => None,
     };
     answered.is_some()
@@ -111,11 +116,55 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         }
     }
     parts.push(found);
-    let front = client.reply(|reply| {
-        reply.array(2);
-        reply.text(&cursor.number().to_string());
-    });
+    let front = client.reply(|reply| write_cursor(reply, cursor));
     Ok(keys::send(client, front, parts).await)
+}
+
+/// Writes the start of SCAN's reply.
+fn write_cursor(reply: &mut Reply, cursor: Cursor) {
+    reply.array(2);
+    reply.bulk_int(cursor.number() as i64);
+}
+
+/// Runs a short SCAN, which would take less time than the start of a task. Returns `None` if it
+/// meets a lock, an expired key to delete, or more keys than fit into one part of a reply.
+fn scan_at_once(
+    worker: &mut Worker,
+    database: usize,
+    caller: Caller,
+    args: &Args,
+) -> Option<(Cursor, keys::Part)> {
+    let options = scan::ScanOptions::parse(args).ok();
+    let scan::ScanOptions { cursor, count, filter } =
+        options.filter(|options| options.count <= keys::keys_per_step())?;
+    let now = expiry_clock(caller, worker.server().now().wall_ms);
+    let bytes_max = worker.server().settings().reply_part_bytes();
+    let (mut cursor, mut examined) = (Cursor::from_number(cursor), 0);
+    let (mut found, mut is_simple) = (keys::Part::for_scan(count), true);
+    while let Some(slot) = cursor.slot()
+        && examined < count
+        && is_simple
+    {
+        let stripe = slot.stripe();
+        let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
+        if worker.keyspace().databases[database].is_consistently_empty(stripe) {
+            cursor = Cursor::at_slot(slots.end);
+            continue;
+        }
+        let worker = worker.lock_one(stripe)?;
+        let keys = &worker.keyspace().databases[database];
+        cursor = keys.scan_cells(slots, cursor, count - examined, |entry| {
+            examined += 1;
+            if filter.shows(&entry) && !is_gone(&worker, entry.key()) {
+                is_simple &= entry.expire_at().is_none_or(|at| now <= at);
+                is_simple &= found.len_bytes() + entry.key().len() <= bytes_max;
+                if is_simple {
+                    found.add(entry.key());
+                }
+            }
+        });
+    }
+    is_simple.then_some((cursor, found))
 }
 
 /// Returns whether a scan can skip a stripe without locking it, because it is empty, as most are in

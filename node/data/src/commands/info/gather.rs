@@ -20,15 +20,15 @@ use crate::worker::{Connection, Worker, WorkerHandle};
 /// For how long a client counts in `active_clients`. The value is that of Redis.
 const ACTIVE_WINDOW_MS: u64 = 512;
 
-/// Key counts of one database, for one worker or for the whole node.
+/// The key counts of one database.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DatabaseSummary {
     pub keys: usize,
     pub expires: usize,
     /// The number of hashes that have fields with an expiry time.
     pub with_field_expiries: usize,
-    /// The sum of the TTLs of all expiring keys, in milliseconds, estimated from a sample.
-    pub ttl_sum_ms: f64,
+    /// An estimate from a sample.
+    pub average_ttl_ms: u64,
     /// Bytes of the hash tables and the active expiry queues.
     pub table_bytes: usize,
 }
@@ -41,20 +41,13 @@ impl DatabaseSummary {
             expires,
             with_field_expiries: totals.field_expiries,
             table_bytes: totals.table_bytes,
-            ttl_sum_ms: match expires {
-                0 => 0.0,
-                _ => average_ttl_ms(database, now) * expires as f64,
-            },
+            average_ttl_ms: if expires == 0 { 0 } else { average_ttl_ms(database, now) },
         }
-    }
-
-    pub fn average_ttl_ms(&self) -> u64 {
-        (self.ttl_sum_ms / self.expires.max(1) as f64).round() as u64
     }
 }
 
 /// Estimates the average TTL in milliseconds by sampling keys at a few positions.
-fn average_ttl_ms(database: &Database, now: i64) -> f64 {
+fn average_ttl_ms(database: &Database, now: i64) -> u64 {
     const PLACES: u64 = 4;
     const KEYS_PER_PLACE: usize = 16;
     let (mut sum, mut count) = (0.0, 0u32);
@@ -67,7 +60,7 @@ fn average_ttl_ms(database: &Database, now: i64) -> f64 {
             }
         });
     }
-    sum / f64::from(count.max(1))
+    (sum / f64::from(count.max(1))).round() as u64
 }
 
 /// One worker's counters, for the `ringfort` section of INFO.
@@ -150,8 +143,9 @@ impl Summary {
         drop(block);
         let tracking = worker.borrow().keyspace().tracking.figures();
         let pubsub = worker.borrow().pubsub_figures();
+        let databases = Summary::of_databases(worker, steps()).await;
+        let mut whole = Summary { tracking, pubsub, ..databases };
         let mut steps = steps();
-        let mut whole = Summary { tracking, pubsub, ..Summary::default() };
         // These counts are node-wide, so one worker reports them.
         whole.waited_keys = worker.borrow().keyspace().followers.waited_keys();
         whole.waited_keys_of_groups = worker.borrow().shared().key_waits.keys_of_groups();
@@ -168,6 +162,21 @@ impl Summary {
         whole
     }
 
+    /// Collects only the databases' counts, which any worker can read.
+    pub async fn of_databases(worker: &WorkerHandle, mut steps: Steps) -> Summary {
+        let mut summary = Summary::default();
+        let databases = worker.borrow().keyspace().databases.len();
+        for number in 0..databases {
+            steps.next().await;
+            // Sampling for the average TTL locks a few stripes.
+            let mut worker = worker.borrow_mut();
+            let worker = worker.guard();
+            summary
+                .add_database(&worker.keyspace().databases[number], worker.server().now().wall_ms);
+        }
+        summary
+    }
+
     /// Asks a cluster node's control thread for the bytes queued on its links.
     pub async fn add_cluster_links(&mut self, worker: &WorkerHandle) {
         if let Some(control) = control_thread(worker) {
@@ -178,15 +187,6 @@ impl Summary {
     async fn of_worker(worker: WorkerHandle, mut steps: Steps) -> Summary {
         let mut summary = Summary::of_counters(&worker.borrow());
         summary.commands.add_errors(worker.borrow().server().command_stats().errors());
-        let databases = worker.borrow().keyspace().databases.len();
-        for number in 0..databases {
-            steps.next().await;
-            // Sampling for the average TTL locks a few stripes.
-            let mut worker = worker.borrow_mut();
-            let worker = worker.guard();
-            summary
-                .add_database(&worker.keyspace().databases[number], worker.server().now().wall_ms);
-        }
         let now_ms = worker.borrow().server().now().mono_ms();
         steps
             .each_connection(&worker, |connection| summary.add_connection(connection, now_ms))
@@ -205,6 +205,7 @@ impl Summary {
                 server: *worker.server().stats(),
                 enters: worker.server().sockets().stats().polls,
                 memory_bytes: thread_bytes() as i64,
+                keys: worker.keyspace().databases.iter().map(Database::len).sum(),
                 error_replies: commands.error_replies,
                 commands_ns: commands.commands_ns(),
                 log_offset: worker.node().replication.log_written_to(),
@@ -231,7 +232,6 @@ impl Summary {
         let totals = database.totals();
         let summary = DatabaseSummary::of(database, &totals, now);
         self.databases.push(summary);
-        self.workers[0].keys += summary.keys;
         self.dataset_bytes += totals.entry_bytes + summary.table_bytes;
         self.own_expiries += totals.own_expiries;
     }
@@ -256,18 +256,9 @@ impl Summary {
         self.workers.extend(&other.workers);
         self.keyspace.add(&other.keyspace);
         self.tier.add(&other.tier);
-        self.databases.resize(self.databases.len().max(other.databases.len()), Default::default());
-        for (own, other) in self.databases.iter_mut().zip(&other.databases) {
-            own.keys += other.keys;
-            own.expires += other.expires;
-            own.with_field_expiries += other.with_field_expiries;
-            own.ttl_sum_ms += other.ttl_sum_ms;
-            own.table_bytes += other.table_bytes;
-        }
         for (own, other) in self.rates.iter_mut().zip(other.rates) {
             *own += other;
         }
-        self.dataset_bytes += other.dataset_bytes;
         self.clients += other.clients;
         self.active_clients += other.active_clients;
         self.clients_bytes += other.clients_bytes;
@@ -277,7 +268,6 @@ impl Summary {
         self.blocked_clients += other.blocked_clients;
         self.watching_clients += other.watching_clients;
         self.watched_keys += other.watched_keys;
-        self.own_expiries += other.own_expiries;
         self.input_bytes_max = self.input_bytes_max.max(other.input_bytes_max);
         self.output_bytes_max = self.output_bytes_max.max(other.output_bytes_max);
         self.detached_tables += other.detached_tables;

@@ -120,9 +120,11 @@ async fn text(
     steps: fn() -> Steps,
 ) -> String {
     let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
-    let mut summary = match wanted.iter().all(|section| WITHOUT_SUMMARY.contains(section)) {
-        true => Summary::default(),
-        false => Summary::of_node(worker, is_by_command, steps).await,
+    let mut summarized = wanted.iter().filter(|section| !WITHOUT_SUMMARY.contains(section));
+    let mut summary = match (summarized.next(), summarized.next()) {
+        (None, _) => Summary::default(),
+        (Some(&"keyspace"), None) => Summary::of_databases(worker, steps()).await,
+        _ => Summary::of_node(worker, is_by_command, steps).await,
     };
     if wanted.contains(&"memory") {
         summary.add_cluster_links(worker).await;
@@ -436,7 +438,7 @@ impl Info<'_> {
         for (at, database) in self.summary.databases.iter().enumerate() {
             if database.keys > 0 {
                 let (keys, expires, ttl) =
-                    (database.keys, database.expires, database.average_ttl_ms());
+                    (database.keys, database.expires, database.average_ttl_ms);
                 let _ = write!(text, "db{at}:keys={keys},expires={expires},avg_ttl={ttl}");
                 // Valkey 9 and Redis 7.4 each have a name for this. Omit both when it is zero, so that
                 // the line matches Redis 7.2.
