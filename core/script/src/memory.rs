@@ -96,12 +96,11 @@ impl LuaMemory {
         if is_refused || new_bytes > isize::MAX as usize - ALIGN {
             return null_mut();
         }
-        // SAFETY: the caller's guarantee, and the size is valid.
         if old.is_null() {
-            self.allocate(new_bytes)
-        } else {
-            unsafe { self.replace(old, old_bytes, new_bytes) }
+            return self.allocate(new_bytes);
         }
+        // SAFETY: the caller's guarantee, and the size is valid.
+        unsafe { self.replace(old, old_bytes, new_bytes) }
     }
 
     #[inline]

@@ -1,8 +1,8 @@
 //! Automatic and manual cluster failover while an application writes.
 
 use crate::common::cluster::{
-    Application, OURS, address, cluster, follows, join, member, members, redis_cli_cluster,
-    wait_until_primary, wait_until_replica_of, wait_until_settled,
+    Application, OURS, address, cluster, follows, is_primary, join, member, members,
+    redis_cli_cluster, wait_until_primary, wait_until_replica_of, wait_until_settled,
 };
 use crate::common::replication::{Stopped, assert_same_data, config_set, wait_until_caught_up};
 use crate::common::{Reply, eventually};
