@@ -193,6 +193,22 @@ fn a_script_on_a_large_value_that_sometimes_needs_more_runs_once() {
 }
 
 #[test]
+fn info_has_the_average_ttl_in_a_transaction_or_script() {
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let mut client = node.connect();
+        run_all(&mut client, &["SET key 1 EX 1000"]);
+        let replies = client.pipeline(&["MULTI", "INFO keyspace", "EXEC"].map(words));
+        let of_script = client.call(&["EVAL", "return redis.call('INFO', 'keyspace')", "0"]);
+        for info in [&client.run("INFO keyspace"), &replies[2].members()[0], &of_script] {
+            let text = info.text();
+            let (_, ttl_ms) = text.trim().split_once("keys=1,expires=1,avg_ttl=").unwrap();
+            assert!(ttl_ms.parse::<u64>().unwrap() > 500_000, "{text}");
+        }
+    }
+}
+
+#[test]
 fn whole_node_locks_are_counted_by_command() {
     let node = Node::ringfort(4);
     config_set(&node, "save", "");

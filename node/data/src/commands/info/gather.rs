@@ -177,6 +177,15 @@ impl Summary {
         summary
     }
 
+    /// Samples the TTLs again. The keys of a transaction or script are accessible only under its locks.
+    pub fn resample_ttls(&mut self, worker: &Worker) {
+        let now = worker.server().now().wall_ms;
+        for (summary, database) in self.databases.iter_mut().zip(worker.keyspace().databases.iter())
+        {
+            *summary = DatabaseSummary::of(database, &database.totals(), now);
+        }
+    }
+
     /// Asks a cluster node's control thread for the bytes queued on its links.
     pub async fn add_cluster_links(&mut self, worker: &WorkerHandle) {
         if let Some(control) = control_thread(worker) {

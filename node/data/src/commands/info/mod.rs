@@ -14,6 +14,7 @@ use accounts::{Accounts, Balance};
 use gather::Summary;
 use memory::MemoryFigures;
 use ringfort_config::{Config, Percentiles};
+use ringfort_engine::locks::all_stripes;
 use ringfort_queries::Call;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
@@ -22,7 +23,7 @@ use ringfort_server::info::{self, human};
 use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, fields, lock, process};
 
-use crate::commands::{control_thread, hot_keys};
+use crate::commands::{control_thread, hot_keys, with_stripes};
 use crate::worker::{Client, Worker, WorkerHandle};
 
 /// The sections of INFO, in output order.
@@ -62,7 +63,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let mut worker = client.worker.borrow_mut();
         worker.server_mut().connection(client.index).is_some_and(|it| it.session().is_sentinel())
     };
-    let text = text(&client.worker, &wanted, is_for_sentinel, Steps::at_once).await;
+    let mut summary = summarize(&client.worker, &wanted, Steps::at_once).await;
+    if client.inside && wanted.contains(&"keyspace") {
+        with_stripes(&client, all_stripes(), |worker| summary.resample_ttls(worker)).await?;
+    }
+    let text = text(&client.worker, &wanted, &summary, is_for_sentinel, Steps::at_once()).await;
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
@@ -72,8 +77,9 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
     let worker = &observer.client().worker;
     let wanted: Vec<&str> =
         ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
+    let summary = summarize(worker, &wanted, Steps::begin).await;
     let mut description = Description {
-        info: text(worker, &wanted, false, Steps::begin).await,
+        info: text(worker, &wanted, &summary, false, Steps::begin()).await,
         ..Description::default()
     };
     if observer.is_page() && observer.may_run("HOTKEYS GET") {
@@ -113,12 +119,7 @@ fn index_summaries(client: &ringfort_server::Client<Worker>) -> Option<Vec<Index
     Some(summaries.collect())
 }
 
-async fn text(
-    worker: &WorkerHandle,
-    wanted: &[&str],
-    is_for_sentinel: bool,
-    steps: fn() -> Steps,
-) -> String {
+async fn summarize(worker: &WorkerHandle, wanted: &[&str], steps: fn() -> Steps) -> Summary {
     let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
     let mut summarized = wanted.iter().filter(|section| !WITHOUT_SUMMARY.contains(section));
     let mut summary = match (summarized.next(), summarized.next()) {
@@ -129,14 +130,24 @@ async fn text(
     if wanted.contains(&"memory") {
         summary.add_cluster_links(worker).await;
     }
-    let (mut text, mut steps) = (String::with_capacity(8 << 10), steps());
+    summary
+}
+
+async fn text(
+    worker: &WorkerHandle,
+    wanted: &[&str],
+    summary: &Summary,
+    is_for_sentinel: bool,
+    mut steps: Steps,
+) -> String {
+    let mut text = String::with_capacity(8 << 10);
     for section in ALL.iter().filter(|section| wanted.contains(section)) {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
         steps.next().await;
         let worker = worker.borrow();
-        Info { worker: &worker, config: &worker.node().config, summary: &summary, is_for_sentinel }
+        Info { worker: &worker, config: &worker.node().config, summary, is_for_sentinel }
             .section(section, &mut text);
     }
     text
