@@ -4,12 +4,15 @@
 //! do, through the few methods here. In RDB files and DUMP payloads it has the format of a Redis
 //! module's value, which is a sequence of typed fields. Its digest is that of those fields.
 
+mod fields;
+
 use std::any::Any;
 use std::fmt::Debug;
 use std::sync::OnceLock;
 
 use ringfort_collections::defrag::{Defragment, Mover};
 
+pub use self::fields::{Fields, PAGE_BYTES, Pages};
 use crate::DropSome;
 
 /// Describes one type of extension value.
@@ -92,44 +95,6 @@ pub trait Parts: Send {
     /// Appends the part `index`, or returns `false` if it is past the end. It is called twice for
     /// each part, because an RDB string begins with its length.
     fn write(&self, index: usize, out: &mut Vec<u8>) -> bool;
-}
-
-/// The fields of a value that is being loaded, in order.
-#[derive(Debug)]
-pub struct Fields(std::vec::IntoIter<Field>);
-
-impl Fields {
-    pub fn new(fields: Vec<Field>) -> Fields {
-        Fields(fields.into_iter())
-    }
-
-    /// Whether all fields have been taken.
-    pub fn is_empty(&self) -> bool {
-        self.0.len() == 0
-    }
-
-    /// Takes the next field. Fails if there is none, or it is not an integer.
-    pub fn integer(&mut self) -> Result<u64, LoadError> {
-        if let Some(Field::Integer(number)) = self.0.next() {
-            Ok(number)
-        } else {
-            Err(INVALID_FIELDS)
-        }
-    }
-
-    /// Takes the next field. Fails if there is none, or it is not a double.
-    pub fn double(&mut self) -> Result<f64, LoadError> {
-        if let Some(Field::Double(number)) = self.0.next() {
-            Ok(number)
-        } else {
-            Err(INVALID_FIELDS)
-        }
-    }
-
-    /// Takes the next field. Fails if there is none, or it is not a string.
-    pub fn bytes(&mut self) -> Result<Vec<u8>, LoadError> {
-        if let Some(Field::Bytes(bytes)) = self.0.next() { Ok(bytes) } else { Err(INVALID_FIELDS) }
-    }
 }
 
 static TYPES: OnceLock<Vec<&'static ExtensionType>> = OnceLock::new();

@@ -23,6 +23,7 @@ struct BigKey {
 
 const STRING: BigKey = BigKey { add: "APPEND big ELEMENT", length: "STRLEN big" };
 const HASH: BigKey = BigKey { add: "HSET big NUMBER ELEMENT", length: "HLEN big" };
+const JSON: BigKey = BigKey { add: "JSON.ARRAPPEND big $ QUOTED", length: "JSON.ARRLEN big $" };
 const OTHER_KEYS: [BigKey; 5] = [
     BigKey { add: "RPUSH big ELEMENT", length: "LLEN big" },
     BigKey { add: "SADD big ELEMENT", length: "SCARD big" },
@@ -47,6 +48,7 @@ impl BigKey {
                         let unique = format!("{number:0100}");
                         [unique.as_bytes(), &noise[from..from + ELEMENT_BYTES - 100]].concat()
                     }
+                    "QUOTED" => format!("\"{number:0width$}\"", width = ELEMENT_BYTES).into(),
                     word => word.into(),
                 };
                 self.add.split(' ').map(word).collect::<Vec<_>>()
@@ -69,9 +71,18 @@ impl BigKey {
     }
 
     fn check_restart(&self, start: Start, save: impl FnOnce(&Node)) {
+        self.check_restart_after(start, |node| self.fill(node), save);
+    }
+
+    fn check_restart_after(
+        &self,
+        start: Start,
+        fill: impl FnOnce(&Node) -> Reply,
+        save: impl FnOnce(&Node),
+    ) {
         let mut node = start.node();
         let empty_bytes = peak_resident_bytes(&node);
-        let length = self.fill(&node);
+        let length = fill(&node);
         save(&node);
         kill(&mut node);
         node.start_again();
@@ -104,6 +115,23 @@ fn a_big_key_is_loaded_from_an_rdb_without_a_second_copy() {
     for key in [STRING, HASH] {
         key.check_restart(uncompressed(1), save);
         key.check_restart(uncompressed(4), save);
+    }
+}
+
+#[test]
+fn a_big_filter_or_document_is_loaded_without_a_second_copy() {
+    const BLOOM: BigKey = BigKey { add: "BF.ADD big NUMBER", length: "BF.CARD big" };
+    const SKETCH: BigKey = BigKey { add: "CMS.INCRBY big NUMBER 1", length: "CMS.INFO big" };
+    for (create, key) in [
+        ("BF.RESERVE big 0.001 32500000", BLOOM),
+        ("CMS.INITBYDIM big 4000000 4", SKETCH),
+        ("JSON.SET big $ []", JSON),
+    ] {
+        let fill = |node: &Node| {
+            assert_eq!(node.connect().run(create), Reply::ok());
+            key.fill(node)
+        };
+        key.check_restart_after(uncompressed(1), fill, save);
     }
 }
 

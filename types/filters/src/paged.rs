@@ -10,10 +10,9 @@ use std::ops::Range;
 use ringfort_collections::cow::{COUNTS_BYTES, CopyOnWrite};
 use ringfort_collections::defrag::Mover;
 use ringfort_store::DropSome;
-use ringfort_store::extension::{Parts, Saved};
+pub use ringfort_store::extension::PAGE_BYTES;
+use ringfort_store::extension::{self, Parts, Saved};
 
-/// With its reference counts, a page fills a size class of the heap.
-pub const PAGE_BYTES: usize = 8192 - COUNTS_BYTES;
 const GROUP_PAGES: usize = 128;
 
 /// An integer, which is stored in little-endian order.
@@ -71,15 +70,13 @@ impl<T: Element> Paged<T> {
     }
 
     /// Reads the string that [`Paged::save`] writes. Returns `None` unless it has `len` elements.
-    pub fn load(bytes: &[u8], len: u64) -> Option<Paged<T>> {
-        if len.checked_mul(size_of::<T>() as u64)? != bytes.len() as u64 {
+    pub fn load(pages: extension::Pages, len: u64) -> Option<Paged<T>> {
+        if len.checked_mul(size_of::<T>() as u64)? != pages.len_bytes() as u64 {
             return None;
         }
         let mut array = Paged::zeroed(len as usize);
-        for (number, bytes) in bytes.chunks(PAGE_BYTES).enumerate() {
-            if bytes.iter().any(|byte| *byte != 0) {
-                T::decode(bytes, array.page_mut(number));
-            }
+        for (number, bytes) in pages.into_nonzero() {
+            T::decode(&bytes, array.page_mut(number));
         }
         Some(array)
     }
@@ -267,7 +264,7 @@ mod tests {
         array.defragment(&mut Mover::new(usize::MAX));
         assert_eq!([PAGE_BYTES, 5 * PAGE_BYTES, LEN - 1].map(|it| array.get(it)), [9, 0, 3]);
         assert!(encoded(&copy) == model);
-        let loaded = Paged::<u8>::load(&model, LEN as u64).unwrap();
+        let loaded = Paged::<u8>::load(model.into(), LEN as u64).unwrap();
         assert_eq!(loaded.memory_bytes(), copy.memory_bytes());
     }
 

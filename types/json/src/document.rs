@@ -35,17 +35,20 @@ pub struct Document {
 }
 
 fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>, LoadError> {
+    /// A longer text is freed while it is parsed, which is slower.
+    const STREAMED_BYTES_MIN: usize = 4 << 20;
     if !matches!(version, VERSION_TEXT_WITH_INDEX..=VERSION_CBOR) {
         return Err(UNKNOWN_VERSION);
     }
-    let bytes = fields.bytes()?;
+    let pages = fields.pages()?;
     if version == VERSION_TEXT_WITH_INDEX && fields.integer()? > 0 {
         fields.bytes()?;
         fields.bytes()?;
     }
     let root = match version {
-        VERSION_CBOR => cbor::decode(&bytes),
-        _ => str::from_utf8(&bytes).ok().and_then(|text| parse::parse(text, None).ok()),
+        VERSION_CBOR => cbor::decode(&pages.into_vec()),
+        _ if pages.len_bytes() > STREAMED_BYTES_MIN => parse::read(pages.into_reader()).ok(),
+        _ => str::from_utf8(&pages.into_vec()).ok().and_then(|text| parse::parse(text, None).ok()),
     };
     Ok(Box::new(Document { root: root.ok_or("a JSON document is invalid")? }))
 }

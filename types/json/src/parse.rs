@@ -1,7 +1,7 @@
 //! Builds a value from JSON text, which `serde_json` parses.
 
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
@@ -14,6 +14,14 @@ use crate::value::{Kind, Large, Number, Packer, Value, packed};
 pub fn parse(text: &str, float_type: Option<FloatType>) -> serde_json::Result<Value> {
     let mut parser = serde_json::Deserializer::from_str(text);
     let value = Value::build(|out| Seed { out, float_type }.deserialize(&mut parser))?;
+    parser.end()?;
+    Ok(value)
+}
+
+/// Like [`parse`], for text that need not be in memory at once.
+pub fn read(text: impl io::Read) -> serde_json::Result<Value> {
+    let mut parser = serde_json::Deserializer::from_reader(io::BufReader::new(text));
+    let value = Value::build(|out| Seed { out, float_type: None }.deserialize(&mut parser))?;
     parser.end()?;
     Ok(value)
 }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use super::input::{DecodeError, Input};
+use super::long_field::LongField;
 use super::module::{self, item_opcode};
 use super::slices::Slices;
 use super::value::Format;
@@ -110,7 +111,9 @@ fn write_field(out: &mut Vec<u8>, field: &Field, compress: bool) {
 pub(super) struct ExtensionDecoder {
     extension_type: &'static ExtensionType,
     version: u16,
-    fields: Vec<Field>,
+    fields: Fields,
+    /// The field that is arriving, if it is long.
+    long: Option<Box<LongField>>,
 }
 
 impl ExtensionDecoder {
@@ -120,7 +123,7 @@ impl ExtensionDecoder {
         let extension_type = extension::type_named(&module::type_name(module_type));
         let extension_type = extension_type.ok_or(DecodeError::ModuleValue { at, module_type })?;
         let version = module::type_version(module_type);
-        Ok(ExtensionDecoder { extension_type, version, fields: Vec::new() })
+        Ok(ExtensionDecoder { extension_type, version, fields: Fields::default(), long: None })
     }
 
     pub(super) fn resume(
@@ -128,16 +131,29 @@ impl ExtensionDecoder {
         start: usize,
         input: &mut Input,
     ) -> Result<Collection, DecodeError> {
-        while let Some(field) = module::parse_field(input)? {
-            self.fields.push(field);
-            input.set_checkpoint();
-        }
-        let mut fields = Fields::new(std::mem::take(&mut self.fields));
+        while self.read_field(input)? {}
+        let mut fields = std::mem::take(&mut self.fields);
         match (self.extension_type.load)(self.version, &mut fields) {
             Ok(value) if fields.is_empty() => Ok(Collection::Large(LargeValue::Extension(value))),
             outcome => {
                 Err(Input::malformed(start, outcome.err().unwrap_or(extension::INVALID_FIELDS)))
             }
         }
+    }
+
+    /// Reads the next field or its rest. Returns `false` for the end marker.
+    fn read_field(&mut self, input: &mut Input) -> Result<bool, DecodeError> {
+        if self.long.is_none() {
+            self.long = LongField::begin(input).map(Box::new);
+        }
+        if let Some(long) = &mut self.long {
+            self.fields.push_pages(long.resume(input)?);
+            self.long = None;
+            return Ok(true);
+        }
+        let Some(field) = module::parse_field(input)? else { return Ok(false) };
+        self.fields.push(field);
+        input.set_checkpoint();
+        Ok(true)
     }
 }

@@ -20,7 +20,7 @@ const MATCH_BYTES_MIN: usize = 4;
 /// The search skips one more byte at a time after this many without a match.
 const MISSES_PER_STRIDE: usize = 64;
 const MATCH_BYTES_MAX: usize = 7 + 255 + 2;
-const DISTANCE_MAX: usize = 1 << 13;
+pub(super) const DISTANCE_MAX: usize = 1 << 13;
 
 /// Compresses `input` with LZF. Returns `None` if it has at most 20 bytes or compression would save
 /// fewer than 4.
@@ -174,8 +174,8 @@ impl Decompressor {
     }
 
     /// Decodes the complete LZF runs at the start of `input` and returns the number of bytes
-    /// consumed. `out` holds the output of all earlier calls. If it is `None`, the runs are only
-    /// validated. If `is_last`, the data must end here with the declared length.
+    /// consumed. `out` ends with the output of earlier calls, of which it needs the last
+    /// [`DISTANCE_MAX`] bytes. If it is `None`, the runs are only validated. If `is_last`, the data must end here with the declared length.
     #[inline]
     pub(super) fn feed(
         &mut self,
@@ -196,7 +196,7 @@ impl Decompressor {
                 (_, None) => {}
                 (Run::Literals(bytes), Some(out)) => out.extend_from_slice(bytes),
                 (Run::Reference { length, distance }, Some(out)) => {
-                    let start = before - distance;
+                    let start = out.len() - distance;
                     if distance >= length {
                         out.extend_from_within(start..start + length);
                     } else {

@@ -34,6 +34,7 @@ pub mod hash;
 pub mod input;
 pub mod length;
 pub mod list;
+mod long_field;
 mod long_string;
 pub mod lzf;
 pub mod module;

@@ -14,7 +14,7 @@ use super::value::StoredValue;
 pub const BYTES_MAX: u64 = 512 << 20;
 
 /// Three bytes of LZF expand to at most 264.
-const EXPANSION_MAX: usize = 88;
+pub(super) const EXPANSION_MAX: usize = 88;
 
 const INT8: u8 = 0;
 const INT16: u8 = 1;

@@ -53,7 +53,7 @@ pub fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>
             _ => (fields.integer()?, narrow(fields.integer()?)?),
         };
         let shape = Shape { capacity, error_rate, bits_per_item, hashes, bits, power };
-        let bitmap = Paged::load(&fields.bytes()?, shape.bytes()).filter(|_| shape.is_valid());
+        let bitmap = Paged::load(fields.pages()?, shape.bytes()).filter(|_| shape.is_valid());
         layers.push(Layer::new(shape, fields.integer()?, bitmap.ok_or(INVALID_FIELDS)?));
     }
     layers.shrink_to_fit();

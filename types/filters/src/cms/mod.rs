@@ -85,7 +85,7 @@ fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>, Lo
     }
     let (width, depth, total) = (fields.integer()?, fields.integer()?, fields.integer()?);
     let len = width.checked_mul(depth).filter(|len| *len > 0).ok_or(INVALID_FIELDS)?;
-    let counters = Paged::load(&fields.bytes()?, len).ok_or(INVALID_FIELDS)?;
+    let counters = Paged::load(fields.pages()?, len).ok_or(INVALID_FIELDS)?;
     Ok(Box::new(Sketch { width: width as usize, depth: depth as usize, total, counters }))
 }
 

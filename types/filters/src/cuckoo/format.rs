@@ -39,7 +39,7 @@ pub fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>
     for index in 0..table_count as usize {
         let buckets = if version >= 4 { fields.integer()? } else { buckets };
         let bytes = shape.table_bytes(index).filter(|it| *it <= limits::ARRAY_BYTES_MAX);
-        let slots = Paged::load(&fields.bytes()?, bytes.ok_or(INVALID_FIELDS)?);
+        let slots = Paged::load(fields.pages()?, bytes.ok_or(INVALID_FIELDS)?);
         let table = Table::new(slots.ok_or(INVALID_FIELDS)?, shape.bucket_size);
         if table.buckets() != buckets {
             return Err(INVALID_FIELDS);

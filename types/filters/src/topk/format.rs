@@ -41,7 +41,7 @@ pub fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>
     let (k, width, depth) = (size()?, size()?, size()?);
     let decay =
         Some(fields.double()?).filter(|it| *it > 0.0 && *it <= 1.0).ok_or(INVALID_FIELDS)?;
-    let buckets = Paged::load(&fields.bytes()?, u64::from(width) * u64::from(depth));
+    let buckets = Paged::load(fields.pages()?, u64::from(width) * u64::from(depth));
     let (buckets, heap) = (buckets.ok_or(INVALID_FIELDS)?, fields.bytes()?);
     if heap.len() != k as usize * ENTRY_BYTES {
         return Err(INVALID_FIELDS);
