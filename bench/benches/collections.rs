@@ -11,7 +11,7 @@ use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use ringfort_collections::hash::FieldExpiry;
 use ringfort_collections::list::Limit;
 use ringfort_collections::listpack::Element;
-use ringfort_collections::{Hash, List, Set, SortedSet};
+use ringfort_collections::{Hash, LargeSortedSet, List, Set, SortedSet};
 use ringfort_store::rdb::Format;
 use ringfort_store::rdb::slices::{self, Slices};
 use ringfort_store::{Hasher, LargeValue};
@@ -41,7 +41,7 @@ fn collections(hasher: &Hasher) -> Vec<(&'static str, LargeValue)> {
     vec![
         ("set", LargeValue::Set(Box::new(set))),
         ("hash", LargeValue::Hash(Box::new(hash))),
-        ("sorted set", LargeValue::SortedSet(Box::new(sorted_set))),
+        ("sorted set", LargeValue::SortedSet(Box::new(LargeSortedSet::Tree(sorted_set)))),
         ("list", LargeValue::List(Box::new(list))),
     ]
 }
@@ -73,7 +73,7 @@ fn change(value: &mut LargeValue, hasher: &Hasher, (number, member, hash_of_it):
         }
         LargeValue::SortedSet(set) => {
             let another = |old: f64| (old as u64 * 31 % ELEMENTS) as f64 + 0.5;
-            assert!(set.update(hasher, member, |old| old.map(another)).is_some());
+            assert!(set.make_tree(hasher).update(hasher, member, |old| old.map(another)).is_some());
         }
         LargeValue::List(list) => {
             list.set(*number as usize, Element::of(member), Limit::of_setting(-2));

@@ -335,6 +335,10 @@ impl Arena {
                     "a collection has more than 16 GiB of records"
                 );
                 self.head = self.pages.len();
+                if self.pages.is_empty() {
+                    // Most collections never get a second page.
+                    self.pages.reserve_exact(1);
+                }
                 self.pages.push(page);
             }
         }

@@ -123,6 +123,15 @@ impl Mover {
         value
     }
 
+    /// Like [`Self::boxed`], for a box that the caller cannot take.
+    pub fn in_box<T: Defragment + Default>(&mut self, value: &mut Box<T>) {
+        if self.wants_value(&**value) {
+            let moved = Box::new(std::mem::take(&mut **value));
+            *value = moved;
+        }
+        value.defragment(self);
+    }
+
     /// Whether the caller should move a `Vec`'s buffer to defragment memory. See [`Self::wants`].
     pub fn wants_buffer<T>(&mut self, items: &Vec<T>) -> bool {
         let layout = Layout::array::<T>(items.capacity()).expect("the Vec has this capacity");

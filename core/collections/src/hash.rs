@@ -1,8 +1,7 @@
 //! The encoding for hashes that are not listpacks, with optional per-field expiry.
 //!
-//! A hash of a few fields with long values, such as a text and its embedding, is one allocation. A
-//! table would add about 600 bytes to it. It becomes a table, for good, when it outgrows that form
-//! or a field gets an expiry time.
+//! A hash of a few fields with long values or expiry times is one allocation. A table would add 500
+//! to 900 bytes to it. It becomes a table, for good, when it outgrows that form.
 //!
 //! Deliberately absent: small hashes, which are listpacks, and the conversion to this encoding
 //! (`ringfort_store::values::hash`).
@@ -52,6 +51,17 @@ pub enum FieldExpiry {
     At(i64),
 }
 
+impl FieldExpiry {
+    #[inline]
+    fn applied_to(self, before: Option<i64>) -> Option<i64> {
+        match self {
+            FieldExpiry::Keep => before,
+            FieldExpiry::Clear => None,
+            FieldExpiry::At(at) => Some(at),
+        }
+    }
+}
+
 impl Default for Hash {
     fn default() -> Hash {
         Hash(Form::Flat(FlatFields::default()))
@@ -65,7 +75,7 @@ impl Hash {
 
     /// Creates an empty hash that expects `len` fields.
     pub fn with_capacity(len: usize) -> Hash {
-        match len <= flat::FIELDS_MAX {
+        match len <= crate::flat::RECORDS_MAX {
             true => Hash::new(),
             false => Hash(Form::Table(Box::new(FieldTable::with_capacity(len)))),
         }
@@ -159,12 +169,22 @@ impl Hash {
         expiry: FieldExpiry,
     ) -> bool {
         if let Form::Flat(flat) = &mut self.0
-            && !matches!(expiry, FieldExpiry::At(_))
-            && let Some(is_new) = flat.set(name, value)
+            && let Some(is_new) = flat.set(name, value, expiry)
         {
             return is_new;
         }
         self.make_table(hasher).set(hasher, hash, name, value, expiry)
+    }
+
+    /// Like [`Self::set`] without an expiry time, for a hash that is about to get one. It stays flat
+    /// with more fields.
+    pub fn set_before_expiry(&mut self, hasher: &Hasher, name: &[u8], value: &[u8]) {
+        if let Form::Flat(flat) = &mut self.0
+            && flat.push(name, value)
+        {
+            return;
+        }
+        self.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
     }
 
     /// Sets or clears a field's expiry time. Returns `false` if the field does not exist.
@@ -175,10 +195,12 @@ impl Hash {
         name: &[u8],
         expire_at: Option<i64>,
     ) -> bool {
-        match &self.0 {
-            Form::Flat(flat) if expire_at.is_none() => flat.get(name).is_some(),
-            _ => self.make_table(hasher).set_expiry(hasher, hash, name, expire_at),
+        if let Form::Flat(flat) = &mut self.0
+            && let Some(exists) = flat.set_expiry(name, expire_at)
+        {
+            return exists;
         }
+        self.make_table(hasher).set_expiry(hasher, hash, name, expire_at)
     }
 
     /// Removes a field. Returns `false` if it does not exist.
@@ -193,25 +215,34 @@ impl Hash {
     /// The earliest expiry time of any field.
     #[inline]
     pub fn next_expiry(&self) -> Option<i64> {
-        self.table()?.next_expiry()
+        match &self.0 {
+            Form::Flat(flat) => flat.next_expiry(),
+            Form::Table(table) => table.next_expiry(),
+        }
     }
 
     /// The number of fields that have an expiry time.
     pub fn expiring_len(&self) -> usize {
-        self.table().map_or(0, FieldTable::expiring_len)
+        match &self.0 {
+            Form::Flat(flat) => flat.expiring_len(),
+            Form::Table(table) => table.expiring_len(),
+        }
     }
 
     /// The number of fields that expire before `time`. The cost is linear in that number.
     #[inline]
     pub fn due_len(&self, time: i64) -> usize {
-        self.table().map_or(0, |table| table.due_len(time))
+        match &self.0 {
+            Form::Flat(flat) => flat.due_len(time),
+            Form::Table(table) => table.due_len(time),
+        }
     }
 
     /// Removes the field with the earliest expiry time, if that is before `time`, and returns its
     /// name.
     pub fn take_due(&mut self, hasher: &Hasher, time: i64) -> Option<Vec<u8>> {
         match &mut self.0 {
-            Form::Flat(_) => None,
+            Form::Flat(flat) => flat.take_due(time),
             Form::Table(table) => table.take_due(hasher, time),
         }
     }
@@ -274,8 +305,9 @@ impl Hash {
 #[cold]
 fn table_of(flat: &FlatFields, hasher: &Hasher) -> Box<FieldTable> {
     let mut table = Box::<FieldTable>::default();
-    for FieldRef { name, value, .. } in flat.iter() {
-        table.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
+    for FieldRef { name, value, expire_at } in flat.iter() {
+        let expiry = expire_at.map_or(FieldExpiry::Clear, FieldExpiry::At);
+        table.set(hasher, hasher.hash(name), name, value, expiry);
     }
     table
 }
@@ -294,13 +326,7 @@ impl Defragment for Hash {
     fn defragment(&mut self, mover: &mut Mover) {
         match &mut self.0 {
             Form::Flat(flat) => flat.defragment(mover),
-            Form::Table(table) => {
-                if mover.wants_value(&**table) {
-                    let moved = Box::new(std::mem::take(&mut **table));
-                    *table = moved;
-                }
-                table.defragment(mover);
-            }
+            Form::Table(table) => mover.in_box(table),
         }
     }
 }
@@ -335,12 +361,10 @@ mod tests {
 
     /// Returns steps on up to `count` of `names` fields.
     fn step(names: u32, count: u32) -> impl Strategy<Value = Step> {
-        let length = prop_oneof![8 => 0..60usize, 1 => 3_000..6_000usize];
-        // An expiry time ends the flat form.
-        let rarity = if count < 10 { 10 } else { 1 };
+        let length = prop_oneof![4 => 0..20usize, 4 => 0..60usize, 1 => 3_000..6_000usize];
         let expiry = prop_oneof![
-            rarity => Just(FieldExpiry::Keep),
-            rarity => Just(FieldExpiry::Clear),
+            1 => Just(FieldExpiry::Keep),
+            1 => Just(FieldExpiry::Clear),
             1 => (0..1000i64).prop_map(FieldExpiry::At),
         ];
         let (from, count) = (0..names, 0..count);
@@ -416,7 +440,7 @@ mod tests {
 
         #[test]
         fn hash_behaves_like_a_map_with_field_expiry(
-            steps in prop_oneof![Just((2_000, 500)), Just((18, 4))]
+            steps in prop_oneof![Just((2_000, 500)), Just((18, 4)), Just((120, 30))]
                 .prop_flat_map(|(names, count)| prop::collection::vec(step(names, count), 1..30)),
         ) {
             let (mut hash, mut model) = (Hash::new(), Model::new());

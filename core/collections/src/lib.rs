@@ -23,6 +23,7 @@ mod buckets;
 pub mod buffer;
 pub mod cow;
 pub mod defrag;
+mod flat;
 pub mod float16;
 pub mod geo;
 pub mod hash;
@@ -50,7 +51,7 @@ pub use hash::Hash;
 pub use limits::{Growth, Limits};
 pub use list::List;
 pub use set::Set;
-pub use sorted_set::SortedSet;
+pub use sorted_set::{LargeSortedSet, SortedSet};
 pub use stream::Stream;
 
 // The unit tests use the same allocator as the binary.

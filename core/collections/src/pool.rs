@@ -71,6 +71,9 @@ impl<T: Clone + Default> Pool<T> {
             let first = if index < CHUNK as u32 { 1 } else { CHUNK_FIRST };
             let chunk = CopyOnWrite::filled(T::default(), first);
             self.bytes += allocated_bytes(&chunk);
+            if self.chunks.is_empty() {
+                self.chunks.reserve_exact(1);
+            }
             self.chunks.push(chunk);
         } else if place == self.chunks.last().expect("the pool is not empty").len() {
             self.resize_last((2 * place).min(CHUNK));

@@ -7,9 +7,12 @@
 //!
 //! Small sorted sets use the [`packed`] encoding.
 
+mod large;
 pub mod packed;
 
 use std::collections::HashMap;
+
+pub use large::LargeSortedSet;
 
 use super::ordered::{Element, Members, Moved, RankTree};
 use super::records::{Layout, RecordId, Records, RecordsSnapshot, Scored};
@@ -105,6 +108,16 @@ impl SortedSet {
     /// Creates an empty sorted set that expects `len` members.
     pub fn with_capacity(len: usize) -> SortedSet {
         SortedSet { records: Records::with_capacity(len), order: RankTree::default() }
+    }
+
+    pub fn of_packed(packed: packed::Packed, hasher: &Hasher) -> SortedSet {
+        let mut set = SortedSet::with_capacity(packed.len());
+        for pair in packed.iter() {
+            let is_behind =
+                pair.member.with_bytes(|member| set.push_back(hasher, member, pair.score));
+            debug_assert!(is_behind, "a packed sorted set must be sorted");
+        }
+        set
     }
 
     #[inline]

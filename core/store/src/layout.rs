@@ -161,13 +161,13 @@ impl StorageKind {
 }
 
 /// Rounds `bytes`, the size of an entry that holds a listpack or intset, up to the size to
-/// allocate. There are four sizes per doubling, so most insertions need no reallocation.
+/// allocate. There are eight sizes per doubling, so many insertions need no reallocation.
 #[inline]
 const fn with_room_to_grow(bytes: usize) -> usize {
     if bytes <= 128 {
         bytes.next_multiple_of(16)
     } else {
-        bytes.next_multiple_of(1 << ((bytes - 1).ilog2() - 2))
+        bytes.next_multiple_of(1 << ((bytes - 1).ilog2() - 3))
     }
 }
 
@@ -280,16 +280,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packed_collections_grow_in_four_steps_per_doubling() {
-        let classes: Vec<usize> = (1..=2049).map(with_room_to_grow).collect();
+    fn packed_collections_grow_in_eight_steps_per_doubling() {
+        let classes: Vec<usize> = (1..=513).map(with_room_to_grow).collect();
         let mut distinct = classes.clone();
         distinct.dedup();
         assert!(classes.iter().zip(1..).all(|(&class, bytes)| class >= bytes));
         assert_eq!(
             distinct,
             [
-                16, 32, 48, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512, 640, 768,
-                896, 1024, 1280, 1536, 1792, 2048, 2560
+                16, 32, 48, 64, 80, 96, 112, 128, 144, 160, 176, 192, 208, 224, 240, 256, 288, 320,
+                352, 384, 416, 448, 480, 512, 576
             ]
         );
     }

@@ -1,7 +1,7 @@
 //! Value types and encodings, with the names that Redis uses for them.
 
 use ringfort_collections::defrag::Mover;
-use ringfort_collections::{Hash, List, Set, SortedSet, Stream};
+use ringfort_collections::{Hash, LargeSortedSet, List, Set, Stream};
 
 use super::extension::ExtensionValue;
 use super::garbage::DropSome;
@@ -21,7 +21,7 @@ pub enum Value<'a> {
     List(&'a List),
     Set(&'a Set),
     Hash(&'a Hash),
-    SortedSet(&'a SortedSet),
+    SortedSet(&'a LargeSortedSet),
     Stream(&'a Stream),
     Extension(&'a dyn ExtensionValue),
 }
@@ -98,7 +98,7 @@ pub enum LargeValue {
     List(Box<List>),
     Set(Box<Set>),
     Hash(Box<Hash>),
-    SortedSet(Box<SortedSet>),
+    SortedSet(Box<LargeSortedSet>),
     Stream(Box<Stream>),
     Extension(Box<dyn ExtensionValue>),
 }

@@ -12,6 +12,7 @@ mod maxmemory_percent;
 mod overhead;
 mod release;
 mod replica_eviction;
+mod small_collections;
 
 use crate::common::Client;
 use crate::common::node::info_field;

@@ -127,11 +127,10 @@ pub(super) fn write(record: &mut [u8], header: Header, parts: &[&[u8]]) {
 pub(super) const PAGE_RECORDS_BYTES: usize = PAGE_BYTES - COUNTS_BYTES;
 
 /// Returns the capacity for an arena page that is to hold `bytes`, capped at the maximum page size.
-/// It rounds up to a size class of common allocators (four per power of two), so that no memory is
-/// wasted.
+/// It rounds up to a size that the heap can allocate without waste.
 pub(super) fn capacity_for(bytes: usize) -> usize {
     let allocated = (bytes + COUNTS_BYTES).clamp(ALLOCATED_MIN, PAGE_BYTES);
-    allocated.next_multiple_of(1 << (allocated.ilog2() - 2)) - COUNTS_BYTES
+    ringfort_heap::rounded_size(allocated) - COUNTS_BYTES
 }
 
 /// One page of a collection's arena: a byte buffer of consecutive records (members or fields). It

@@ -1,4 +1,4 @@
-//! The form of a hash with many fields, much data, or fields that expire.
+//! The form of a hash with many fields or much data.
 //!
 //! Each field is one record in [`Records`]: name, value, and eight more bytes if it has an expiry
 //! time. Such fields are also in an expiry index, so expired fields are found without a scan.
@@ -69,19 +69,11 @@ impl FieldTable {
         expiry: FieldExpiry,
     ) -> bool {
         let Some(id) = self.fields.find(hash, name) else {
-            let expire_at = match expiry {
-                FieldExpiry::At(at) => Some(at),
-                FieldExpiry::Keep | FieldExpiry::Clear => None,
-            };
-            self.insert(hasher, hash, name, value, expire_at);
+            self.insert(hasher, hash, name, value, expiry.applied_to(None));
             return true;
         };
         let before = self.fields.expire_at(id);
-        let after = match expiry {
-            FieldExpiry::Keep => before,
-            FieldExpiry::Clear => None,
-            FieldExpiry::At(at) => Some(at),
-        };
+        let after = expiry.applied_to(before);
         if before == after
             && self.fields.value(id).len() == value.len()
             && !self.fields.is_frozen(id)

@@ -168,7 +168,7 @@ impl Field {
 
     /// Overwrites the expiry time in the record of a field that has one.
     #[inline]
-    pub(super) fn set_expire_at(record: &mut [u8], at: i64) {
+    pub(crate) fn set_expire_at(record: &mut [u8], at: i64) {
         let head = Head::read(record);
         debug_assert!(head.expires);
         record[head.at..][..EXPIRY_BYTES].copy_from_slice(&at.to_le_bytes());

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use ringfort_collections::key::same_bytes;
-use ringfort_collections::{Hash, List, Set, SortedSet, Stream};
+use ringfort_collections::{Hash, LargeSortedSet, List, Set, Stream};
 use ringfort_tier::{Extent, ExtentId, Record};
 
 use super::OwnedEntry;
@@ -136,7 +136,7 @@ impl<'a> EntryRef<'a> {
             StorageKind::Hash => Value::Hash(unsafe { &*self.pointer::<Hash>(shape) }),
             StorageKind::SortedSet => {
                 // SAFETY: as above.
-                Value::SortedSet(unsafe { &*self.pointer::<SortedSet>(shape) })
+                Value::SortedSet(unsafe { &*self.pointer::<LargeSortedSet>(shape) })
             }
             // SAFETY: as above.
             StorageKind::Stream => Value::Stream(unsafe { &*self.pointer::<Stream>(shape) }),

@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_collections::defrag::Mover;
-use ringfort_collections::{Buffer, Hash, List, Set, SortedSet, Stream};
+use ringfort_collections::{Buffer, Hash, LargeSortedSet, List, Set, Stream};
 use ringfort_resp::text::number::parse_integer;
 use ringfort_tier::Record;
 
@@ -166,7 +166,9 @@ impl OwnedEntry {
             }
             StorageKind::SortedSet => {
                 // SAFETY: as above.
-                return ValueMut::SortedSet(unsafe { &mut *entry.pointer::<SortedSet>(shape) });
+                return ValueMut::SortedSet(unsafe {
+                    &mut *entry.pointer::<LargeSortedSet>(shape)
+                });
             }
             StorageKind::Stream => {
                 // SAFETY: as above.
@@ -490,7 +492,7 @@ pub enum ValueMut<'a> {
     List(&'a mut List),
     Set(&'a mut Set),
     Hash(&'a mut Hash),
-    SortedSet(&'a mut SortedSet),
+    SortedSet(&'a mut LargeSortedSet),
     Stream(&'a mut Stream),
     Extension(&'a mut dyn ExtensionValue),
 }

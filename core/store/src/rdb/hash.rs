@@ -346,7 +346,7 @@ impl Fields {
                 ListpackMut::new(&mut self.packed).exchange(end..end, 0, &pair);
                 return Ok(());
             }
-            self.become_large(builder)?;
+            self.become_large(builder, expire_at.is_some())?;
         }
         let hasher = &builder.hasher;
         let hash = self.large.as_mut().expect("the hash was just converted");
@@ -358,8 +358,8 @@ impl Fields {
         if is_new || self.duplicates.accept() { Ok(()) } else { Err(self.duplicate()) }
     }
 
-    fn become_large(&mut self, builder: &DecodeContext) -> Result<(), DecodeError> {
-        let hash = unpacked(&self.packed, &builder.hasher);
+    fn become_large(&mut self, builder: &DecodeContext, expires: bool) -> Result<(), DecodeError> {
+        let hash = unpacked(&self.packed, &builder.hasher, expires);
         if hash.len() * 2 != Listpack::new(&self.packed).len() {
             return Err(self.duplicate());
         }
@@ -410,7 +410,7 @@ impl Fields {
         if fits {
             self.packed = blob.into_owned();
         } else {
-            self.become_large(builder)?;
+            self.become_large(builder, false)?;
             self.add_elements(builder, listpack.iter(), false)?;
         }
         self.finish(builder)

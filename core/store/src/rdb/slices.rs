@@ -17,6 +17,8 @@
 //! holds for list and stream nodes, which `list-max-listpack-size` and `stream-node-max-bytes` may
 //! allow to be large.
 
+use ringfort_collections::LargeSortedSet;
+
 use super::value::Format;
 use super::{extension, hash, list, set, sorted_set, stream};
 use crate::{DropSome, Value};
@@ -41,7 +43,10 @@ pub fn hold(value: &Value, format: Format, bytes_min: usize) -> Option<Box<dyn S
         Value::List(list) => Box::new(list::ListSlices::new((*list).clone(), format)),
         Value::Set(set) => Box::new(set::SetSlices::new(set.hold(), format)),
         Value::Hash(hash) => Box::new(hash::HashSlices::new(hash, format)),
-        Value::SortedSet(set) => Box::new(sorted_set::SortedSetSlices::new(set.hold(), format)),
+        Value::SortedSet(LargeSortedSet::Packed(_)) => return None,
+        Value::SortedSet(LargeSortedSet::Tree(set)) => {
+            Box::new(sorted_set::SortedSetSlices::new(set.hold(), format))
+        }
         Value::Stream(stream) => Box::new(stream::StreamSlices::new((*stream).clone(), format)),
         Value::Extension(value) => Box::new(extension::ExtensionSlices::new(*value, format)),
     })
@@ -72,7 +77,7 @@ mod tests {
     use ringfort_collections::hash::FieldExpiry;
     use ringfort_collections::list::Limit;
     use ringfort_collections::listpack::Element;
-    use ringfort_collections::{Hash, List, Set, SortedSet};
+    use ringfort_collections::{Hash, List, Set};
 
     use super::super::value;
     use super::*;
@@ -88,7 +93,7 @@ mod tests {
         list: List,
         set: Set,
         hash: Hash,
-        sorted_set: SortedSet,
+        sorted_set: LargeSortedSet,
     }
 
     impl All {
@@ -97,6 +102,7 @@ mod tests {
         fn change(&mut self, number: u32, length: usize) {
             let hasher = hasher();
             let limit = Limit::Count(5);
+            let sorted_set = self.sorted_set.make_tree(&hasher);
             let mut text = number.to_string().into_bytes();
             text.resize(text.len().max(length), b'x');
             let hash = hasher.hash(&text);
@@ -107,7 +113,7 @@ mod tests {
             if self.set.remove(&hasher, hash, &text) {
                 self.list.remove_first(&text, 1);
                 self.hash.remove(&hasher, hash, &text);
-                self.sorted_set.remove(&hasher, &text);
+                sorted_set.remove(&hasher, &text);
                 return;
             }
             self.list.push_back(Element::of(&text), limit);
@@ -118,7 +124,7 @@ mod tests {
                 FieldExpiry::Clear
             };
             self.hash.set(&hasher, hash, &text, b"a value", expiry);
-            self.sorted_set.set(&hasher, &text, f64::from(number % 50));
+            sorted_set.set(&hasher, &text, f64::from(number % 50));
         }
 
         fn values(&self) -> [Value<'_>; 4] {

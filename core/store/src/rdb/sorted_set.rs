@@ -22,8 +22,8 @@ use super::length;
 use super::slices::Slices;
 use super::string;
 use super::value::{DecodeContext, Format, type_byte};
-use crate::values::sorted_set::{SortedSetView, collect, to_large};
-use crate::{Collection, DropSome, LargeValue, Packing, Value};
+use crate::values::sorted_set::{self, SortedSetView, collect};
+use crate::{Collection, DropSome, Packing, Value};
 
 /// The maximum number of sorted set members serialized in one incremental step. They are scattered
 /// in memory, so each costs a cache miss.
@@ -174,7 +174,7 @@ impl SortedSetDecoder {
             add(set, &member, score)
         })?;
         if let Some(set) = large.take() {
-            return Ok(Collection::Large(LargeValue::SortedSet(set)));
+            return Ok(sorted_set::large(*set, limits));
         }
         let members: Vec<(&[u8], f64)> =
             small_pairs.drain(..).map(|(range, score)| (&small_bytes[range], score)).collect();
@@ -220,7 +220,7 @@ fn within_limits(packed: Vec<u8>, builder: &DecodeContext) -> Collection {
     if view.len() <= builder.limits.zset_max_listpack_entries {
         return Collection::Packed(Packing::SortedSet, packed);
     }
-    Collection::Large(LargeValue::SortedSet(Box::new(to_large(view, &builder.hasher))))
+    sorted_set::large(SortedSet::of_packed(view, &builder.hasher), &builder.limits)
 }
 
 fn from_ziplist(ziplist: &Ziplist, builder: &DecodeContext) -> Option<Collection> {

@@ -224,7 +224,8 @@ pub fn set(
             if fits && let Some(is_new) = set_packed(&mut packed, limits, name, value) {
                 return is_new;
             }
-            make_large(entry, hasher).set(hasher, hasher.hash(name), name, value, expiry)
+            let expires = matches!(expiry, FieldExpiry::At(_));
+            make_large(entry, hasher, expires).set(hasher, hasher.hash(name), name, value, expiry)
         }
         _ => unreachable!("the caller checked that the value is a hash"),
     }
@@ -271,7 +272,7 @@ pub fn set_expiry(
             return is_there;
         }
     }
-    make_large(entry, hasher).set_expiry(hasher, hasher.hash(name), name, expire_at)
+    make_large(entry, hasher, true).set_expiry(hasher, hasher.hash(name), name, expire_at)
 }
 
 /// Removes the field `name` from the hash in `entry`. Returns `false` if it did not exist.
@@ -298,9 +299,9 @@ pub fn get<'e>(entry: &'e OwnedEntry, hasher: &Hasher, name: &[u8]) -> Option<Fi
 }
 
 /// Converts the entry's hash to the large encoding if necessary, and returns it.
-fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher) -> &'e mut Hash {
+fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher, expires: bool) -> &'e mut Hash {
     if let ValueMut::Packed(_, packed) = entry.value_mut() {
-        let hash = Box::new(unpacked(packed.bytes(), hasher));
+        let hash = Box::new(unpacked(packed.bytes(), hasher, expires));
         entry.set_collection(Collection::Large(LargeValue::Hash(hash)));
     }
     match entry.value_mut() {
@@ -309,8 +310,8 @@ fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher) -> &'e mut Hash {
     }
 }
 
-/// Builds a large hash from a packed one.
-pub fn unpacked(packed: &[u8], hasher: &Hasher) -> Hash {
+/// Builds a large hash from a packed one. `expires` says that a field is about to get an expiry time.
+pub fn unpacked(packed: &[u8], hasher: &Hasher, expires: bool) -> Hash {
     let mut hash = Hash::new();
     let mut elements = Listpack::new(packed).iter();
     let mut name_digits = itoa::Buffer::new();
@@ -318,7 +319,11 @@ pub fn unpacked(packed: &[u8], hasher: &Hasher) -> Hash {
     while let (Some(name), Some(value)) = (elements.next(), elements.next()) {
         let name = name.text(&mut name_digits);
         let value = value.text(&mut value_digits);
-        hash.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
+        if expires {
+            hash.set_before_expiry(hasher, name, value);
+        } else {
+            hash.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
+        }
     }
     hash
 }

@@ -105,9 +105,7 @@ impl<'a> SetView<'a> {
             SetView::Listpack(listpack) => {
                 listpack.iter().all(f);
             }
-            SetView::Large(set) => {
-                set.iter().all(|member| f(Element::Bytes(member)));
-            }
+            SetView::Large(set) => set.each_while(|member| f(Element::Bytes(member))),
         }
     }
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use ringfort_collections::listpack::{self, Element};
 use ringfort_collections::sorted_set::packed::{Packed, PackedMut};
-use ringfort_collections::{Limits, SortedSet};
+use ringfort_collections::{Buffer, LargeSortedSet, Limits, SortedSet};
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 
@@ -113,7 +113,10 @@ impl<'a> SortedSetView<'a> {
     pub fn of(value: Value<'a>) -> SortedSetView<'a> {
         match value {
             Value::Packed(Packing::SortedSet, packed) => SortedSetView::Packed(Packed::new(packed)),
-            Value::SortedSet(set) => SortedSetView::Large(set),
+            Value::SortedSet(LargeSortedSet::Tree(set)) => SortedSetView::Large(set),
+            Value::SortedSet(LargeSortedSet::Packed(packed)) => {
+                SortedSetView::Packed(Packed::new(packed))
+            }
             _ => panic!("the value is not a sorted set"),
         }
     }
@@ -303,58 +306,88 @@ pub fn update(
     member: &[u8],
     f: impl FnOnce(Option<f64>) -> Option<f64>,
 ) -> Option<f64> {
-    match entry.value_mut() {
-        ValueMut::SortedSet(set) => set.update(hasher, member, f),
+    let (old, left_over) = match entry.value_mut() {
+        ValueMut::SortedSet(LargeSortedSet::Tree(set)) => return set.update(hasher, member, f),
+        ValueMut::SortedSet(LargeSortedSet::Packed(packed)) => {
+            let fits = |len, bytes| LargeSortedSet::may_pack(limits, len + 1, bytes + member.len());
+            let outcome = update_packed(packed, member, f, fits);
+            packed.shrink_to_fit();
+            outcome
+        }
         ValueMut::Packed(Packing::SortedSet, mut buffer) => {
-            let mut packed = PackedMut::new(&mut buffer);
-            let view = packed.view();
-            let len = view.len();
-            let bytes = view.listpack().bytes().len();
-            let found = view.find(member).map(|pair| (pair.position, pair.score));
-            let old = found.map(|(_, score)| score);
-            let Some(score) = f(old) else { return old };
-            if let Some((position, old)) = found {
-                if score != old {
-                    packed.rescore(position, member, score);
-                }
-            } else if fits(limits, len, bytes, member) {
-                packed.insert(member, score);
-            } else {
-                enlarge(entry, hasher);
-                if let ValueMut::SortedSet(set) = entry.value_mut() {
-                    set.set(hasher, member, score);
-                }
-            }
-            old
+            update_packed(&mut buffer, member, f, |len, bytes| fits(limits, len, bytes, member))
         }
         _ => panic!("the value is not a sorted set"),
+    };
+    if let Some(score) = left_over {
+        enlarge_with(entry, hasher, limits, member, score);
     }
+    old
 }
 
-fn enlarge(entry: &mut OwnedEntry, hasher: &Hasher) {
-    let large = match entry.get().value() {
-        Value::Packed(Packing::SortedSet, packed) => to_large(Packed::new(packed), hasher),
-        _ => return,
+/// Like [`update`]. Also returns the score of a new member that it has not added, because `fits`
+/// has rejected the set's length and bytes.
+#[inline]
+fn update_packed(
+    buffer: &mut impl Buffer,
+    member: &[u8],
+    f: impl FnOnce(Option<f64>) -> Option<f64>,
+    fits: impl FnOnce(usize, usize) -> bool,
+) -> (Option<f64>, Option<f64>) {
+    let mut packed = PackedMut::new(buffer);
+    let view = packed.view();
+    let (len, bytes) = (view.len(), view.listpack().bytes().len());
+    let found = view.find(member).map(|pair| (pair.position, pair.score));
+    let old = found.map(|(_, score)| score);
+    let Some(score) = f(old) else { return (old, None) };
+    match found {
+        Some((position, old)) if score != old => packed.rescore(position, member, score),
+        Some(_) => {}
+        None if fits(len, bytes) => packed.insert(member, score),
+        None => return (None, Some(score)),
+    }
+    (old, None)
+}
+
+/// Adds a new member to a packed sorted set, in the next larger form.
+#[cold]
+fn enlarge_with(
+    entry: &mut OwnedEntry,
+    hasher: &Hasher,
+    limits: &Limits,
+    member: &[u8],
+    score: f64,
+) {
+    let SortedSetView::Packed(view) = SortedSetView::of(entry.get().value()) else { return };
+    let bytes = view.listpack().bytes();
+    let large = if LargeSortedSet::may_pack(limits, view.len() + 1, bytes.len() + member.len()) {
+        let mut packed = bytes.to_vec();
+        PackedMut::new(&mut packed).insert(member, score);
+        packed.shrink_to_fit();
+        LargeSortedSet::Packed(packed)
+    } else {
+        let mut tree = SortedSet::of_packed(view, hasher);
+        tree.set(hasher, member, score);
+        LargeSortedSet::Tree(tree)
     };
     entry.set_collection(Collection::Large(LargeValue::SortedSet(Box::new(large))));
 }
 
-/// Builds a large sorted set from a packed one.
-pub fn to_large(packed: Packed, hasher: &Hasher) -> SortedSet {
-    let mut large = SortedSet::with_capacity(packed.len());
-    for pair in packed.iter() {
-        let is_behind =
-            pair.member.with_bytes(|member| large.push_back(hasher, member, pair.score));
-        debug_assert!(is_behind, "a packed sorted set must be sorted");
-    }
-    large
+/// Returns a sorted set that exceeds the limits of a listpack as a value.
+pub fn large(tree: SortedSet, limits: &Limits) -> Collection {
+    Collection::Large(LargeValue::SortedSet(Box::new(LargeSortedSet::of(tree, limits))))
 }
 
 /// Removes a member and returns its score, or `None` if it was not present.
 #[inline]
 pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> Option<f64> {
     match entry.value_mut() {
-        ValueMut::SortedSet(set) => set.remove(hasher, member),
+        ValueMut::SortedSet(LargeSortedSet::Tree(set)) => set.remove(hasher, member),
+        ValueMut::SortedSet(LargeSortedSet::Packed(packed)) => {
+            let score = PackedMut::new(packed).remove(member);
+            packed.shrink_to_fit();
+            score
+        }
         ValueMut::Packed(Packing::SortedSet, mut buffer) => {
             PackedMut::new(&mut buffer).remove(member)
         }
@@ -365,8 +398,12 @@ pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> Option<
 /// Removes the members whose ranks are in `ranks`.
 pub fn remove_ranks(entry: &mut OwnedEntry, hasher: &Hasher, ranks: Range<usize>) {
     match entry.value_mut() {
-        ValueMut::SortedSet(set) => {
+        ValueMut::SortedSet(LargeSortedSet::Tree(set)) => {
             set.remove_range(hasher, ranks.start, ranks.len(), |_, _| {});
+        }
+        ValueMut::SortedSet(LargeSortedSet::Packed(packed)) => {
+            PackedMut::new(packed).remove_range(ranks.start, ranks.len());
+            packed.shrink_to_fit();
         }
         ValueMut::Packed(Packing::SortedSet, mut buffer) => {
             PackedMut::new(&mut buffer).remove_range(ranks.start, ranks.len());
@@ -441,7 +478,7 @@ pub fn collect<M: AsRef<[u8]>>(
     for (member, score) in &members {
         set.push_back(hasher, member.as_ref(), *score);
     }
-    Collection::Large(LargeValue::SortedSet(Box::new(set)))
+    large(set, limits)
 }
 
 /// Sorts members by score, then by their bytes.

@@ -2,6 +2,7 @@
 //!
 //! None of these figures depends on CPU time, so the servers and the load share both CPUs.
 
+mod bytes_per_item;
 mod bytes_per_key;
 mod connection;
 mod hit_rate;
@@ -26,22 +27,24 @@ impl Scenario for Cache {
     /// The minimum duration in seconds of a hit rate measurement, for a full run and a `--quick`
     /// run. It must span several ticks of an LRU clock.
     const SECONDS: (f64, f64) = (15.0, 8.0);
-    const PARTS: &[&str] = &["hit-rate", "bytes-per-key", "rss"];
+    const PARTS: &[&str] = &["hit-rate", "bytes-per-key", "bytes-per-item", "rss"];
     const PINS_LOAD: bool = false;
 
     fn method(&self, setup: &Setup) -> String {
         format!(
             "Every case starts new servers. Keys have {} bytes. 1 MB is 1,048,576 bytes.\n\n\
-             - {}\n- {}\n- {}",
+             - {}\n- {}\n- {}\n- {}",
             connection::KEY_BYTES,
             hit_rate::method(),
             bytes_per_key::METHOD,
+            bytes_per_item::METHOD,
             rss::method(setup),
         )
     }
 
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
-        for (part, run) in Self::PARTS.iter().zip([hit_rate::run, bytes_per_key::run, rss::run]) {
+        let runs = [hit_rate::run, bytes_per_key::run, bytes_per_item::run, rss::run];
+        for (part, run) in Self::PARTS.iter().zip(runs) {
             if setup.includes(part) {
                 run(setup, round);
             }
