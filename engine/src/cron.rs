@@ -96,6 +96,7 @@ impl<N: Node> Worker<N> {
         self.shared().raise_memory_peak(self.memory_bytes() as i64, self.server().now().wall_ms);
         // This releases libraries that have been deleted since the last FCALL.
         self.functions();
+        self.scripts_mut().collect_if_idle();
         self.defragment_if_due();
         if self.server().id() == 0 {
             self.free_deleted_libraries();

@@ -28,8 +28,15 @@ const MEMORY_BYTES_MAX: usize = 1 << 30;
 /// on the order of ten microseconds.
 const HOOK_INSTRUCTIONS: i32 = 10_000;
 
-/// The growth of an interpreter's memory after which its garbage is collected between scripts.
-const MUCH_BYTES: usize = 32 << 20;
+/// The growth of an interpreter's memory after which its garbage is collected between scripts. Within
+/// this range it is three times the memory that was kept, which Lua's own collector rarely reaches.
+const GROWTH_BYTES_MIN: usize = 2 << 20;
+const GROWTH_BYTES_MAX: usize = 32 << 20;
+
+/// After this many calls of [`Interpreter::collect_if_idle`] without a script, garbage is collected.
+const IDLE_ROUNDS: u8 = 10;
+/// Each cycle also halves Lua's table of strings, if that is sparse.
+const IDLE_CYCLES: u8 = 4;
 
 pub struct Interpreter {
     state: Rc<RefCell<LuaState>>,
@@ -40,6 +47,8 @@ pub struct Interpreter {
     /// The baseline for deciding when to collect garbage between scripts: the lowest memory use of
     /// the Lua state, in bytes, since the last such collection.
     kept_bytes: usize,
+    /// Counts the idle rounds up to [`IDLE_ROUNDS`], and then the collector's cycles.
+    idle_count: u8,
     /// The copies of each library's tables, by the number of the reference that keeps those alive.
     loaded_tables: BTreeMap<i32, LoadedTables>,
 }
@@ -134,6 +143,7 @@ impl Interpreter {
             error_handler,
             outcome: Rc::default(),
             kept_bytes: 0,
+            idle_count: 0,
             loaded_tables: BTreeMap::new(),
         }
     }
@@ -186,16 +196,44 @@ impl Interpreter {
         function
     }
 
-    /// Collects garbage between scripts if memory use has grown by 32 MiB. Lua only starts a
-    /// collection when memory has doubled since the last one. That threshold can be above the
-    /// limit, so garbage alone could make the next script run out of memory.
+    /// Collects garbage between scripts if memory use has grown much. Lua only collects while it
+    /// allocates, and only when memory has doubled. That threshold can be above the limit, so garbage
+    /// alone could make the next script run out of memory.
     pub fn collect_garbage_if_grown(&mut self) {
+        self.idle_count = 0;
         let mut state = self.state.borrow_mut();
         self.kept_bytes = self.kept_bytes.min(state.used_bytes());
-        if state.used_bytes() < self.kept_bytes + MUCH_BYTES {
+        if state.used_bytes() < self.grown_bytes() {
             return;
         }
         let mut stack = state.stack();
+        self.drop_last_call(&mut stack);
+        stack.collect_garbage();
+        self.kept_bytes = state.used_bytes();
+    }
+
+    fn grown_bytes(&self) -> usize {
+        self.kept_bytes + (3 * self.kept_bytes).clamp(GROWTH_BYTES_MIN, GROWTH_BYTES_MAX)
+    }
+
+    /// Collects some garbage if no script has run for a while. Call it periodically between scripts.
+    pub fn collect_if_idle(&mut self) {
+        /// They take about a millisecond.
+        const STEPS_MAX: usize = 1000;
+        if self.idle_count < IDLE_ROUNDS {
+            self.idle_count += 1;
+        } else if self.idle_count < IDLE_ROUNDS + IDLE_CYCLES {
+            let mut state = self.state.borrow_mut();
+            let mut stack = state.stack();
+            self.drop_last_call(&mut stack);
+            let has_ended = (0..STEPS_MAX).any(|_| stack.collect_some_garbage());
+            stack.trim();
+            self.idle_count += u8::from(has_ended);
+        }
+    }
+
+    /// Makes garbage of the last script's arguments and result.
+    fn drop_last_call(&self, stack: &mut Stack) {
         stack.set_top(0);
         stack.push_referred(&self.sandbox.names);
         for name in ["KEYS", "ARGV"] {
@@ -203,11 +241,10 @@ impl Interpreter {
             stack.set_field(-2, name);
         }
         stack.pop(1);
-        stack.collect_garbage();
-        self.kept_bytes = state.used_bytes();
     }
 
     pub fn forget(&mut self, reference: Reference) {
+        self.idle_count = 0;
         self.loaded_tables.remove(&reference.number());
         self.state.borrow_mut().stack().forget(reference);
     }
@@ -288,7 +325,7 @@ impl Interpreter {
         let outcome = Rc::clone(&self.outcome);
         let (name, protocol) = (call.name, call.protocol);
         let (arguments, bytes_max) = (if is_function { 2 } else { 0 }, call.reply_bytes_max);
-        let grown_bytes = self.kept_bytes + MUCH_BYTES;
+        let grown_bytes = self.grown_bytes();
         self.inside.stage.begin(move || {
             let mut state = state.borrow_mut();
             let mut stack = state.stack();

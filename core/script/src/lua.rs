@@ -878,10 +878,14 @@ impl Stack<'_> {
     /// Runs Lua's garbage collector, and returns the free memory to the heap.
     pub fn collect_garbage(&mut self) {
         // SAFETY: see above; no finalizers exist that could fail.
-        unsafe {
-            ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0);
-            (*memory_of(self.lua)).heap.trim();
-        }
+        unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
+        self.trim();
+    }
+
+    /// Returns the free memory to the heap.
+    pub fn trim(&mut self) {
+        // SAFETY: The state is alive; see the note on `impl Stack`.
+        unsafe { (*memory_of(self.lua)).heap.trim() };
     }
 
     /// Runs a short step of Lua's garbage collector. Returns whether that has ended a cycle.

@@ -76,6 +76,15 @@ impl Scripts {
         self.all.iter_mut().for_each(Compiled::forget_all);
     }
 
+    pub(crate) fn collect_if_idle(&mut self) {
+        for compiled in &mut self.all {
+            if let Some(machine) = &mut compiled.machine {
+                machine.collect_if_idle();
+                compiled.bytes = machine.used_bytes();
+            }
+        }
+    }
+
     /// Frees an interpreter that was added for a concurrent script.
     pub(crate) fn trim(&mut self) {
         if self.all.len() > 1 {
