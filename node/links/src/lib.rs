@@ -215,6 +215,8 @@ pub struct LinksShared {
     /// Since when the replication backlog has been unneeded, in monotonic milliseconds, for
     /// `repl-backlog-ttl`. 0 while it is needed.
     idle_since_ms: AtomicU64,
+    /// Whether it has ever been needed. Otherwise only the AOF has used the log.
+    was_backlog_needed: AtomicBool,
     /// When replicas were last sent a PING, in monotonic milliseconds.
     pinged_ms: AtomicU64,
     failover: Mutex<Failover>,
@@ -457,6 +459,7 @@ impl LinksShared {
             sync_rate: Mutex::default(),
             counters: Counters::default(),
             idle_since_ms: AtomicU64::new(0),
+            was_backlog_needed: AtomicBool::new(false),
             // Start the PING period now, so that the first replica does not find a PING right after
             // the offset it requests.
             pinged_ms: AtomicU64::new(ringfort_net::clock::monotonic_us() / 1000),

@@ -46,21 +46,20 @@ fn trim_log(cx: &mut impl Context, is_exporting: bool) {
     let ttl_ms = (config.repl_backlog_ttl_seconds as u64).saturating_mul(1000);
     let now_ms = cx.now().mono_ms().max(1);
     let needed = shared.history.is_replica()
-        || cx.config().persistence.appendonly
-        || !shared.history.log.is_active()
-        || ttl_ms == 0
         || is_exporting
         || shared.synchronous.is_member()
         || !shared.replicas().is_empty()
         || !lock(&shared.waiting).is_empty()
         || !transfers::all(cx).is_empty()
         || channels::has_reservations(cx);
-    if needed {
+    shared.was_backlog_needed.fetch_or(needed, Relaxed);
+    if needed || !shared.history.log.is_active() {
         shared.idle_since_ms.store(0, Relaxed);
         return;
     }
     let _ = shared.idle_since_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
-    if now_ms - shared.idle_since_ms.load(Relaxed) < ttl_ms {
+    let idle_ms = now_ms - shared.idle_since_ms.load(Relaxed);
+    if idle_ms < ttl_ms || ttl_ms == 0 || cx.config().persistence.appendonly {
         return;
     }
     ringfort_server::notice!(

@@ -56,10 +56,27 @@ pub fn trim_backlog(cx: &impl Context) {
     drop(transfers);
     let slowest = slowest.into_iter().chain(commit::retained_offset(cx)).min();
     let backlog_bytes = cx.config().replication.repl_backlog_size_bytes as u64;
+    shared.was_backlog_needed.fetch_or(slowest.is_some(), Relaxed);
     match slowest {
         Some(slowest) => shared.history.log.trim_before(slowest, backlog_bytes),
-        None => shared.history.log.trim(backlog_bytes),
+        None if may_replicas_return(cx) => shared.history.log.trim(backlog_bytes),
+        None => shared.history.log.trim(backlog_bytes.min(UNUSED_BACKLOG_BYTES)),
     }
+}
+
+/// The default size. It bounds the backlog of a node that has a log only for its AOF.
+const UNUSED_BACKLOG_BYTES: u64 = 1 << 20;
+
+fn may_replicas_return(cx: &impl Context) -> bool {
+    /// A restarted primary does not know whether it had replicas. They reconnect within this time.
+    const RECONNECT_MS: u64 = 10_000;
+    let shared = &cx.replication().shared;
+    if shared.was_backlog_needed.load(Relaxed) || !cx.config().persistence.appendonly {
+        return true;
+    }
+    let idle_since_ms = shared.idle_since_ms.load(Relaxed);
+    let is_early = idle_since_ms == 0 || cx.now().mono_ms() < idle_since_ms + RECONNECT_MS;
+    shared.history.is_replica() || is_early && shared.history.identity().replid2().is_some()
 }
 
 /// Appends a command that touches no key, such as PUBLISH, to the replication log after this

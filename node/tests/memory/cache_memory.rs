@@ -407,6 +407,8 @@ fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
         assert!(primary.wait_for_log("no longer fit the container's memory limit"));
         assert!(key_count(&mut client) >= before * 97 / 100);
         assert!(is_sync || primary.wait_for_log("Background save failed"));
+        config_set(&primary, "save", "3600 1");
+        assert_eq!(client.run("SET key value"), Reply::ok());
         container.assert_respected_by(&mut primary);
     }
 }

@@ -4,7 +4,7 @@ use crate::common::append_only::{appending, run_all};
 use crate::common::client::frame;
 use crate::common::disk::{InjectedDiskFault, on_faulty_disk};
 use crate::common::node::info_field;
-use crate::common::replication::{Stopped, config_set, number};
+use crate::common::replication::{Server, Stopped, config_set, number, replica_of, write_bytes};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 const KB: usize = 1 << 10;
@@ -239,4 +239,31 @@ fn a_maxmemory_without_room_for_keys_is_reported() {
 fn the_warning_counts_the_replication_backlog() {
     let start = Start::ringfort(1).option("--maxmemory", "8mb").option("--appendonly", "yes");
     start.option("--repl-backlog-size", "8mb").node_after_log_line("8388608 for repl-backlog-size");
+}
+
+#[test]
+fn an_idle_node_frees_the_garbage_of_scripts() {
+    const SCRIPT: &str = "local all = {} for n = 1, 10000 do all[n] = 'text ' .. n end return #all";
+    let node = Start::ringfort(4).option("--hz", "100").node();
+    let mut clients: Vec<_> = (0..16).map(|_| node.connect()).collect();
+    run_on_all(&mut clients, &["EVAL", SCRIPT, "0"], 2);
+    eventually("the garbage is freed", || {
+        (number(&node, "used_memory_lua") < 4 * 100 * KB as i64).then_some(())
+    });
+}
+
+#[test]
+fn an_aof_alone_does_not_fill_the_backlog() {
+    let start = Server::Ours(4).start().option("--appendonly", "yes");
+    let node = start.option("--repl-backlog-size", "64mb").node();
+    write_bytes(&node, 8000 * KB);
+    eventually("the backlog is trimmed", || {
+        (number(&node, "repl_backlog_histlen") < 2000 * KB as i64).then_some(())
+    });
+    // A replica that has left finds the configured backlog.
+    let replica = replica_of(&node, Server::Ours(1));
+    drop(replica);
+    eventually("the replica is gone", || (number(&node, "connected_slaves") == 0).then_some(()));
+    write_bytes(&node, 8000 * KB);
+    assert!(number(&node, "repl_backlog_histlen") > 7000 * KB as i64);
 }
