@@ -67,6 +67,11 @@ fn import_ends_at_a_snapshot_point(run: &mut Run, slot: Slot) {
 /// Regression: an import ends even if no slot map ever has its slots. Its keys would otherwise
 /// overwrite newer ones when the node owns the slots later.
 fn claim_is_withdrawn_during_an_fsync(run: &mut Run, slot: Slot) {
+    // The target will send no more heartbeats.
+    run.retry("the replica knows the target's slots", |run| {
+        let nodes = run.call(TARGET + 1, "CLUSTER NODES");
+        matches!(nodes, Some(Frame::Text(text)) if String::from_utf8_lossy(&text).contains("5001-"))
+    });
     // An asynchronous takeover may lose the writes of the moment.
     run.pause_clients();
     run.migrate_up_to_the_grant(slot);
