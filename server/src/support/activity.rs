@@ -16,7 +16,7 @@ pub struct ConnectionActivity {
     /// The window in which the connection was last counted.
     window: u32,
     /// The step in which it last had input.
-    step: u32,
+    step: u16,
     /// The last window in which it has filled receive buffers, and how many.
     bulk_window: u32,
     full_buffers: u8,
@@ -36,7 +36,7 @@ pub struct Activity {
     /// The number of sends in this event loop iteration.
     sends: u32,
     /// Counts the iterations, and the waits between them.
-    step: u32,
+    step: u16,
 }
 
 impl Activity {
