@@ -88,3 +88,20 @@ fn sets_and_sorted_sets_of_long_members_reply_as_in_redis() {
         assert!(ours == theirs, "step {step}: {line}");
     }
 }
+
+#[test]
+fn a_long_member_keeps_a_negative_zero() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    let long = "m".repeat(65);
+    for lines in [
+        "ZADD z -0 LONG",
+        "ZADD z 1 LONG; ZADD z -0 LONG",
+        "ZADD z 1 LONGER; ZINCRBY z -0 LONG",
+        "ZADD y 0 LONG; ZUNIONSTORE z 1 y WEIGHTS -1",
+    ] {
+        let commands = format!("DEL z; {}", lines.replace("LONG", &long));
+        run_all(&mut client, &commands.split("; ").collect::<Vec<_>>());
+        assert_eq!(client.call(&["ZSCORE", "z", &long]).text(), "-0", "{lines}");
+    }
+}

@@ -27,10 +27,19 @@ impl LargeSortedSet {
         len <= RECORDS_MAX.min(limits.zset_max_listpack_entries) && bytes <= BYTES_MAX
     }
 
+    /// Whether a listpack can store `score`. It would drop the sign of a negative zero.
+    #[inline]
+    pub fn may_pack_score(score: f64) -> bool {
+        score != 0.0 || score.is_sign_positive()
+    }
+
     /// Returns the smaller form of `tree`.
     pub fn of(tree: SortedSet, limits: &Limits) -> LargeSortedSet {
         let bytes = || tree.from(0).map(|(member, _)| member.len()).sum();
-        if tree.len() > RECORDS_MAX || !Self::may_pack(limits, tree.len(), bytes()) {
+        let may_pack = tree.len() <= RECORDS_MAX
+            && Self::may_pack(limits, tree.len(), bytes())
+            && tree.from(0).all(|(_, score)| Self::may_pack_score(score));
+        if !may_pack {
             return LargeSortedSet::Tree(tree);
         }
         let mut packed = listpack::new_empty().to_vec();

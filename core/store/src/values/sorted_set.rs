@@ -310,12 +310,13 @@ pub fn update(
         ValueMut::SortedSet(LargeSortedSet::Tree(set)) => return set.update(hasher, member, f),
         ValueMut::SortedSet(LargeSortedSet::Packed(packed)) => {
             let fits = |len, bytes| LargeSortedSet::may_pack(limits, len + 1, bytes + member.len());
-            let outcome = update_packed(packed, member, f, fits);
+            let outcome = update_packed(packed, member, f, fits, LargeSortedSet::may_pack_score);
             packed.shrink_to_fit();
             outcome
         }
         ValueMut::Packed(Packing::SortedSet, mut buffer) => {
-            update_packed(&mut buffer, member, f, |len, bytes| fits(limits, len, bytes, member))
+            let fits = |len, bytes| fits(limits, len, bytes, member);
+            update_packed(&mut buffer, member, f, fits, |_| true)
         }
         _ => panic!("the value is not a sorted set"),
     };
@@ -325,14 +326,15 @@ pub fn update(
     old
 }
 
-/// Like [`update`]. Also returns the score of a new member that it has not added, because `fits`
-/// has rejected the set's length and bytes.
+/// Like [`update`]. Also returns a score that it has not set, because `may_store` has rejected it, or
+/// because the member is new and `fits` has rejected the set's length and bytes.
 #[inline]
 fn update_packed(
     buffer: &mut impl Buffer,
     member: &[u8],
     f: impl FnOnce(Option<f64>) -> Option<f64>,
     fits: impl FnOnce(usize, usize) -> bool,
+    may_store: impl FnOnce(f64) -> bool,
 ) -> (Option<f64>, Option<f64>) {
     let mut packed = PackedMut::new(buffer);
     let view = packed.view();
@@ -341,15 +343,16 @@ fn update_packed(
     let old = found.map(|(_, score)| score);
     let Some(score) = f(old) else { return (old, None) };
     match found {
-        Some((position, old)) if score != old => packed.rescore(position, member, score),
-        Some(_) => {}
+        Some((_, old)) if score == old => {}
+        _ if !may_store(score) => return (old, Some(score)),
+        Some((position, _)) => packed.rescore(position, member, score),
         None if fits(len, bytes) => packed.insert(member, score),
         None => return (None, Some(score)),
     }
     (old, None)
 }
 
-/// Adds a new member to a packed sorted set, in the next larger form.
+/// Sets a score that a packed sorted set has no room for, in a larger form.
 #[cold]
 fn enlarge_with(
     entry: &mut OwnedEntry,
@@ -360,7 +363,8 @@ fn enlarge_with(
 ) {
     let SortedSetView::Packed(view) = SortedSetView::of(entry.get().value()) else { return };
     let bytes = view.listpack().bytes();
-    let large = if LargeSortedSet::may_pack(limits, view.len() + 1, bytes.len() + member.len()) {
+    let may_pack = LargeSortedSet::may_pack(limits, view.len() + 1, bytes.len() + member.len());
+    let large = if may_pack && LargeSortedSet::may_pack_score(score) {
         let mut packed = bytes.to_vec();
         PackedMut::new(&mut packed).insert(member, score);
         packed.shrink_to_fit();
