@@ -251,6 +251,7 @@ fn attach<C: Context>(
         replicas.push(Arc::clone(&replica));
     }
     drop(replicas);
+    cx.replication().shared.was_backlog_needed.store(true, Relaxed);
     if replica.may_lack_field_ttls {
         older_replicas::note_arrived(cx);
     }

@@ -56,7 +56,6 @@ pub fn trim_backlog(cx: &impl Context) {
     drop(transfers);
     let slowest = slowest.into_iter().chain(commit::retained_offset(cx)).min();
     let backlog_bytes = cx.config().replication.repl_backlog_size_bytes as u64;
-    shared.was_backlog_needed.fetch_or(slowest.is_some(), Relaxed);
     match slowest {
         Some(slowest) => shared.history.log.trim_before(slowest, backlog_bytes),
         None if may_replicas_return(cx) => shared.history.log.trim(backlog_bytes),
@@ -68,14 +67,15 @@ pub fn trim_backlog(cx: &impl Context) {
 const UNUSED_BACKLOG_BYTES: u64 = 1 << 20;
 
 fn may_replicas_return(cx: &impl Context) -> bool {
-    /// A restarted primary does not know whether it had replicas. They reconnect within this time.
-    const RECONNECT_MS: u64 = 10_000;
     let shared = &cx.replication().shared;
     if shared.was_backlog_needed.load(Relaxed) || !cx.config().persistence.appendonly {
         return true;
     }
+    // A restarted primary does not know whether it had replicas.
+    let ttl_ms = (cx.config().replication.repl_backlog_ttl_seconds as u64).saturating_mul(1000);
     let idle_since_ms = shared.idle_since_ms.load(Relaxed);
-    let is_early = idle_since_ms == 0 || cx.now().mono_ms() < idle_since_ms + RECONNECT_MS;
+    let idle_ms = cx.now().mono_ms().saturating_sub(idle_since_ms);
+    let is_early = idle_since_ms == 0 || ttl_ms == 0 || idle_ms < ttl_ms;
     shared.history.is_replica() || is_early && shared.history.identity().replid2().is_some()
 }
 

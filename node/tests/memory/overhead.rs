@@ -255,7 +255,7 @@ fn an_idle_node_frees_the_garbage_of_scripts() {
 #[test]
 fn an_aof_alone_does_not_fill_the_backlog() {
     let start = Server::Ours(4).start().option("--appendonly", "yes");
-    let node = start.option("--repl-backlog-size", "64mb").node();
+    let mut node = start.option("--repl-backlog-size", "64mb").node();
     write_bytes(&node, 8000 * KB);
     eventually("the backlog is trimmed", || {
         (number(&node, "repl_backlog_histlen") < 2000 * KB as i64).then_some(())
@@ -264,6 +264,12 @@ fn an_aof_alone_does_not_fill_the_backlog() {
     let replica = replica_of(&node, Server::Ours(1));
     drop(replica);
     eventually("the replica is gone", || (number(&node, "connected_slaves") == 0).then_some(()));
+    write_bytes(&node, 8000 * KB);
+    assert!(number(&node, "repl_backlog_histlen") > 7000 * KB as i64);
+    // So does one that returns after a restart.
+    node.signal(libc::SIGTERM);
+    assert!(node.wait().success());
+    node.start_again();
     write_bytes(&node, 8000 * KB);
     assert!(number(&node, "repl_backlog_histlen") > 7000 * KB as i64);
 }
