@@ -8,6 +8,10 @@ const EXCLUSIONS: &[(&str, &[&str])] = &[
         "They need a memtier_benchmark that follows ZSCAN's cursor",
         &["zscan-incremental", "zscan-count-10-incremental", "zscan-count-1000-incremental"],
     ),
+    (
+        "They fail with this memtier_benchmark on every server",
+        &["512B-values-with-expiration-pipeline-10-400_conns", "session-caching-json"],
+    ),
     ("They send at a fixed rate, to measure latency", &["rate-limited"]),
     (
         "Their data cannot be scaled down by the number of keys",
