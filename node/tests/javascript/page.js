@@ -11,11 +11,13 @@ import { chromium } from 'playwright-core';
 const [scene, ...ports] = process.argv.slice(2);
 const address = port => `127.0.0.1:${port}`;
 
-const browser = await chromium.launch({
+const launch = () => chromium.launch({
   executablePath: process.env.CHROMIUM ?? execSync('command -v chromium').toString().trim(),
   // Names under .test resolve to 127.0.0.1, as after DNS rebinding. No other name resolves.
   args: ['--disable-gpu', '--disable-quic', '--no-proxy-server', '--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1'],
 });
+// Chromium occasionally crashes at startup, before it has contacted any node.
+const browser = await launch().catch(launch);
 const client = new Redis(+ports[0], '127.0.0.1');
 const faults = [];
 
