@@ -11,7 +11,7 @@ use crate::full_sync::start_sync_if_due;
 use crate::link::incoming::throttle_link_load;
 use crate::link::watch_link;
 use crate::progress::measure_rate;
-use crate::publish::{append_keyless, trim_backlog};
+use crate::publish::{append_keyless, has_backlog_expired, trim_backlog};
 use crate::role::update_restrictions;
 use crate::serve::{close_replicas, watch_replicas};
 use crate::synchronous::{driver, gate};
@@ -43,7 +43,6 @@ fn trim_log(cx: &mut impl Context, is_exporting: bool) {
     let shared = Arc::clone(&cx.replication().shared);
     let config = &cx.config().replication;
     trim_backlog(cx);
-    let ttl_ms = (config.repl_backlog_ttl_seconds as u64).saturating_mul(1000);
     let now_ms = cx.now().mono_ms().max(1);
     let needed = shared.history.is_replica()
         || is_exporting
@@ -58,8 +57,7 @@ fn trim_log(cx: &mut impl Context, is_exporting: bool) {
         return;
     }
     let _ = shared.idle_since_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
-    let idle_ms = now_ms - shared.idle_since_ms.load(Relaxed);
-    if idle_ms < ttl_ms || ttl_ms == 0 || cx.config().persistence.appendonly {
+    if !has_backlog_expired(cx) || cx.config().persistence.appendonly {
         return;
     }
     ringfort_server::notice!(

@@ -72,11 +72,16 @@ fn may_replicas_return(cx: &impl Context) -> bool {
         return true;
     }
     // A restarted primary does not know whether it had replicas.
+    let has_restarted = shared.history.identity().replid2().is_some();
+    shared.history.is_replica() || has_restarted && !has_backlog_expired(cx)
+}
+
+/// Whether the backlog has been unneeded for `repl-backlog-ttl`.
+pub(crate) fn has_backlog_expired(cx: &impl Context) -> bool {
     let ttl_ms = (cx.config().replication.repl_backlog_ttl_seconds as u64).saturating_mul(1000);
-    let idle_since_ms = shared.idle_since_ms.load(Relaxed);
+    let idle_since_ms = cx.replication().shared.idle_since_ms.load(Relaxed);
     let idle_ms = cx.now().mono_ms().saturating_sub(idle_since_ms);
-    let is_early = idle_since_ms == 0 || ttl_ms == 0 || idle_ms < ttl_ms;
-    shared.history.is_replica() || is_early && shared.history.identity().replid2().is_some()
+    idle_since_ms != 0 && ttl_ms != 0 && idle_ms >= ttl_ms
 }
 
 /// Appends a command that touches no key, such as PUBLISH, to the replication log after this
