@@ -12,16 +12,19 @@ use crate::value::{Kind, Large, Number, Packer, Value, packed};
 /// rounded to `float_type`. Fails on invalid or too deeply nested text, on a string of 4 GiB or
 /// more, and on a number that overflows `float_type`.
 pub fn parse(text: &str, float_type: Option<FloatType>) -> serde_json::Result<Value> {
-    let mut parser = serde_json::Deserializer::from_str(text);
-    let value = Value::build(|out| Seed { out, float_type }.deserialize(&mut parser))?;
-    parser.end()?;
-    Ok(value)
+    build(serde_json::Deserializer::from_str(text), float_type)
 }
 
 /// Like [`parse`], for text that need not be in memory at once.
 pub fn read(text: impl io::Read) -> serde_json::Result<Value> {
-    let mut parser = serde_json::Deserializer::from_reader(io::BufReader::new(text));
-    let value = Value::build(|out| Seed { out, float_type: None }.deserialize(&mut parser))?;
+    build(serde_json::Deserializer::from_reader(io::BufReader::new(text)), None)
+}
+
+fn build<'de>(
+    mut parser: serde_json::Deserializer<impl serde_json::de::Read<'de>>,
+    float_type: Option<FloatType>,
+) -> serde_json::Result<Value> {
+    let value = Value::build(|out| Seed { out, float_type }.deserialize(&mut parser))?;
     parser.end()?;
     Ok(value)
 }

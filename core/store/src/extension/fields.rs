@@ -79,7 +79,7 @@ impl Fields {
 /// A string in pages of [`PAGE_BYTES`], except for the last.
 #[derive(Debug, Default)]
 pub struct Pages {
-    /// `None` stands for a page of zeros.
+    /// A page of zeros is `None`.
     pages: VecDeque<Option<Vec<u8>>>,
     /// The bytes of these pages.
     len: usize,
@@ -89,7 +89,7 @@ impl Pages {
     pub(crate) fn push(&mut self, page: &[u8]) {
         debug_assert!(self.len.is_multiple_of(PAGE_BYTES) && page.len() <= PAGE_BYTES);
         self.len += page.len();
-        self.pages.push_back(page.iter().any(|byte| *byte != 0).then(|| {
+        self.pages.push_back(is_nonzero(page).then(|| {
             // The value's next page can then reuse this allocation.
             let mut copy = Vec::with_capacity(COUNTS_BYTES + page.len());
             copy.extend_from_slice(page);
@@ -111,6 +111,9 @@ impl Pages {
     }
 
     pub fn into_vec(mut self) -> Vec<u8> {
+        if self.pages.len() == 1 {
+            return self.pop().unwrap_or_default();
+        }
         let mut bytes = Vec::with_capacity(self.len);
         while let Some(page) = self.pop() {
             bytes.extend_from_slice(&page);
@@ -127,10 +130,17 @@ impl Pages {
 
 impl From<Vec<u8>> for Pages {
     fn from(bytes: Vec<u8>) -> Pages {
+        if bytes.len() <= PAGE_BYTES && is_nonzero(&bytes) {
+            return Pages { len: bytes.len(), pages: [Some(bytes)].into() };
+        }
         let mut pages = Pages::default();
         bytes.chunks(PAGE_BYTES).for_each(|page| pages.push(page));
         pages
     }
+}
+
+fn is_nonzero(page: &[u8]) -> bool {
+    page.iter().any(|byte| *byte != 0)
 }
 
 struct Reader {

@@ -175,7 +175,8 @@ impl Decompressor {
 
     /// Decodes the complete LZF runs at the start of `input` and returns the number of bytes
     /// consumed. `out` ends with the output of earlier calls, of which it needs the last
-    /// [`DISTANCE_MAX`] bytes. If it is `None`, the runs are only validated. If `is_last`, the data must end here with the declared length.
+    /// [`DISTANCE_MAX`] bytes. If it is `None`, the runs are only validated. If `is_last`, the data
+    /// must end here with the declared length.
     #[inline]
     pub(super) fn feed(
         &mut self,
