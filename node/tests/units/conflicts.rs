@@ -6,7 +6,7 @@ use crate::common::append_only::{kill, run_all, wait_for_info};
 use crate::common::cluster::wait_until_replica_of;
 use crate::common::long_running::{HeldScript, start_endless_script};
 use crate::common::replication::{
-    Server, assert_same_data, config_set, follow, promote, replica_of, wait_for_link,
+    Server, assert_same_data, config_set, follow, offset, promote, replica_of, wait_for_link,
     wait_until_caught_up,
 };
 use crate::common::{Node, Reply, eventually, field_in};
@@ -81,20 +81,29 @@ fn a_promotion_interrupts_a_script_and_keeps_the_writes_behind_it() {
     }
 }
 
+/// Returns what a replica has received from its primary. `qbuf` would leave out the commands that
+/// parallel apply has taken.
+fn received_bytes(replica: &Node) -> i64 {
+    let link = replica.connect().run("CLIENT LIST TYPE master").text();
+    let field = link.split(' ').find_map(|field| field.strip_prefix("tot-net-in="));
+    field.expect("the replica is connected").parse().unwrap()
+}
+
 /// Regression: the writes that had not fitted into the sockets were lost with the primary.
 #[test]
 fn a_replica_keeps_receiving_behind_a_script() {
     const KEYS: usize = 2000;
     for server in SERVERS {
         let [mut primary, replica] = pair(server);
+        let offset_before = offset(&primary);
+        let received_before = received_bytes(&replica);
         let script = HeldScript::start_around(&replica, READ_FROM, "");
         overwrite(&primary, &replica);
         let set = |number: usize| vec!["SET".to_owned(), number.to_string(), "x".repeat(8000)];
         primary.connect().pipeline(&Vec::from_iter((0..KEYS).map(set)));
+        let written_bytes = offset(&primary) - offset_before;
         eventually("the replica has received the writes", || {
-            let link = replica.connect().run("CLIENT LIST TYPE master").text();
-            let bytes = link.split(" qbuf=").nth(1)?.split(' ').next()?.parse::<usize>().ok()?;
-            (bytes > KEYS * 8000).then_some(())
+            (received_bytes(&replica) - received_before >= written_bytes).then_some(())
         });
         kill(&mut primary);
         promote(&replica);
