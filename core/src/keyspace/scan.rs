@@ -11,11 +11,11 @@ use std::ops::Range;
 
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
-use ringfort_resp::slot::Slot;
+use ringfort_resp::slot::{STRIPE_SLOTS, Slot};
 use ringfort_resp::text::glob::{self, Case};
 use ringfort_resp::text::number;
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{Cursor, EntryRef};
+use ringfort_store::{Cursor, Database, EntryRef};
 
 use crate::clients::watch::Presence;
 use crate::keyspace::keys::{Keys, presence};
@@ -128,6 +128,57 @@ pub struct ScanProgress {
     pub found: KeyNames,
 }
 
+impl ScanProgress {
+    /// Starts at `cursor`, with room for the keys of a typical scan of this `budget`.
+    pub fn new(cursor: Cursor, budget: usize) -> ScanProgress {
+        // A scan visits whole buckets, so it may exceed its budget.
+        let keys = budget.min(240) + 16;
+        let bytes = Vec::with_capacity(32 * keys);
+        let found = KeyNames { bytes, ranges: Vec::with_capacity(keys) };
+        ScanProgress { cursor, budget, found }
+    }
+
+    /// Returns the stripe in which the scan continues, or `None` if it is over. Moves past the
+    /// stripes that it `may_skip`.
+    pub fn next_stripe(&mut self, may_skip: impl Fn(usize) -> bool) -> Option<usize> {
+        while self.budget > 0 {
+            let stripe = self.cursor.slot()?.stripe();
+            if !may_skip(stripe) {
+                return Some(stripe);
+            }
+            self.cursor = Cursor::at_slot(slots_of_stripe(stripe).end);
+        }
+        None
+    }
+
+    /// Examines the keys of `slots` from the cursor on, and adds the live ones that match `filter`.
+    /// Stops when the budget is spent, or with the cursor at the end of `slots`. Returns the expired
+    /// keys that match.
+    pub fn advance(
+        &mut self,
+        keys: &Database,
+        now: i64,
+        slots: Range<usize>,
+        filter: &ScanFilter,
+    ) -> KeyNames {
+        let mut examined = 0;
+        let mut expired = KeyNames::default();
+        self.cursor = keys.scan_cells(slots, self.cursor, self.budget, |entry| {
+            examined += 1;
+            if filter.shows(&entry) {
+                let is_expired = entry.expire_at().is_some_and(|at| now > at);
+                if is_expired { &mut expired } else { &mut self.found }.push(entry.key());
+            }
+        });
+        self.budget = self.budget.saturating_sub(examined);
+        expired
+    }
+}
+
+pub fn slots_of_stripe(stripe: usize) -> Range<usize> {
+    stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS
+}
+
 /// A list of key names in a single buffer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyNames {
@@ -136,11 +187,13 @@ pub struct KeyNames {
 }
 
 impl KeyNames {
-    /// Creates a list with room for a typical scan that examines `count` keys.
-    pub fn for_scan(count: usize) -> KeyNames {
-        // A scan visits whole buckets, so it may exceed its count.
-        let keys = count.min(240) + 16;
-        KeyNames { bytes: Vec::with_capacity(32 * keys), ranges: Vec::with_capacity(keys) }
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// Returns the total length of the names.
+    pub fn len_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     pub fn push(&mut self, name: &[u8]) {
@@ -153,9 +206,7 @@ impl KeyNames {
     }
 }
 
-/// Runs one worker's part of SCAN: examines the keys of the hash slots `slots` from the cursor in
-/// `progress`, and adds the live ones that match `filter` to it. Stops when its budget is spent or
-/// the range is finished. In the latter case, the cursor is left at the end of `slots`.
+/// Like [`ScanProgress::advance`], but deletes the expired keys.
 pub fn scan_part(
     keyspace: &mut Keyspace,
     database: usize,
@@ -164,16 +215,7 @@ pub fn scan_part(
     filter: &ScanFilter,
     progress: &mut ScanProgress,
 ) {
-    let ScanProgress { cursor, budget, found } = progress;
-    let (mut looked_at, mut expired) = (0, KeyNames::default());
-    *cursor = keyspace.databases[database].scan_cells(slots, *cursor, *budget, |entry| {
-        looked_at += 1;
-        if filter.shows(&entry) {
-            let is_expired = entry.expire_at().is_some_and(|at| now > at);
-            if is_expired { &mut expired } else { &mut *found }.push(entry.key());
-        }
-    });
-    *budget = budget.saturating_sub(looked_at);
+    let expired = progress.advance(&keyspace.databases[database], now, slots, filter);
     // Delete expired keys only after the scan, because the tables must not change during it.
     let mut keys = Keys::internal(keyspace, database, now);
     for name in expired.iter() {

@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 
 use ringfort_cluster::slots::parse_slot;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::keyspace::scan::{KeyNames, ScanOptions, ScanProgress};
+use ringfort_core::keyspace::scan::{ScanOptions, ScanProgress};
 use ringfort_engine::SlotMap;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -56,11 +56,7 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let only = only.into_iter().flatten().map(|slot| usize::from(slot.number()));
     // The range is empty if SLOT and the pattern disagree.
     let (start, end) = (only.clone().max().unwrap_or(0), only.min().map_or(SLOTS, |last| last + 1));
-    let mut progress = ScanProgress {
-        cursor: Cursor::at_slot(start),
-        budget: options.count,
-        found: KeyNames::default(),
-    };
+    let mut progress = ScanProgress::new(Cursor::at_slot(start), options.count);
     let mut scanned_source = None;
     // The first call may reach any node, so it only returns a cursor that clients can route.
     if let Some(position) = resumed.filter(|position| position.cursor >= progress.cursor) {

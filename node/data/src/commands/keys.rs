@@ -14,7 +14,7 @@ use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter};
 use ringfort_engine::Requester;
 use ringfort_engine::locks::{all_stripes, lock_for};
 use ringfort_resp::error::Error;
-use ringfort_resp::slot::{STRIPE_SLOTS, slot_of};
+use ringfort_resp::slot::slot_of;
 use ringfort_resp::{Protocol, Reply};
 use ringfort_server::tasks::{Steps, join_all, task_on_worker};
 use ringfort_store::number_set::NumberSet;
@@ -53,21 +53,6 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Creates a part with room for a typical scan that examines `count` keys.
-    pub(super) fn for_scan(count: usize) -> Part {
-        Part { count: 0, bytes: Vec::with_capacity(32 * (count.min(240) + 16)) }
-    }
-
-    pub(super) fn len_bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
-    /// Writes the keys as a whole array.
-    pub(super) fn write(&self, reply: &mut Reply) {
-        reply.array(self.count);
-        reply.raw(&self.bytes);
-    }
-
     pub(super) fn add(&mut self, key: &[u8]) {
         self.count += 1;
         Reply::new(&mut self.bytes, Protocol::Resp2).bulk(key);
@@ -181,7 +166,7 @@ impl Listing {
         stripe: usize,
         steps: &mut Steps,
     ) -> (Vec<KeyNames>, Option<KeyJournal>) {
-        let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
+        let slots = scan::slots_of_stripe(stripe);
         let (mut cursor, mut scanned) = (Cursor::START, Vec::new());
         loop {
             steps.next().await;

@@ -7,14 +7,14 @@ use ringfort_core::clients::watch::Presence;
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::keys::{Caller, presence};
-use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
+use ringfort_core::keyspace::scan::{self, ScanFilter, ScanProgress};
 use ringfort_engine::locks::{TaskGuard, all_stripes};
 use ringfort_persistence::load::is_data_partial;
 use ringfort_persistence::snapshot;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
-use ringfort_resp::slot::{STRIPE_SLOTS, Slot};
+use ringfort_resp::slot::Slot;
 use ringfort_resp::text::number;
 use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::tasks::Steps;
@@ -65,9 +65,12 @@ pub fn answer_at_once(
         NodeCommand::Randomkey => {
             draw_key_at_once(worker, database, caller).map(|key| connection.reply().bulk(&key))
         }
-        NodeCommand::Scan => scan_at_once(worker, database, caller, args).map(|(cursor, found)| {
-            write_cursor(&mut connection.reply(), cursor);
-            found.write(&mut connection.reply());
+        NodeCommand::Scan => scan_at_once(worker, database, caller, args).map(|progress| {
+            let shown = progress.found.iter().filter(|key| !is_gone(worker, key));
+            let mut reply = connection.reply();
+            write_cursor(&mut reply, progress.cursor);
+            reply.array(shown.clone().count());
+            shown.for_each(|key| reply.bulk(key));
         }),
         _ => None,
     };
@@ -89,33 +92,28 @@ async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
 /// locking one at a time and only briefly, until COUNT is used up.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let options = scan::ScanOptions::parse(&args.args())?;
-    let (mut cursor, mut left) = (Cursor::from_number(options.cursor), options.count);
-    let (mut found, mut parts) = (keys::Part::default(), Vec::new());
+    let mut cursor = Cursor::from_number(options.cursor);
+    let mut left = options.count;
+    let mut parts = Vec::new();
     let is_short = client.inside || left <= keys::keys_per_step();
     let mut steps = if is_short { Steps::at_once() } else { Steps::begin() };
-    while let Some(slot) = cursor.slot()
-        && left > 0
-    {
-        let stripe = slot.stripe();
-        let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
-        if may_skip_stripe(client, stripe) {
-            cursor = Cursor::at_slot(slots.end);
-            continue;
-        }
+    while left > 0 && cursor.slot().is_some() {
         let budget = left.min(keys::keys_per_step());
-        let mut progress = ScanProgress { cursor, budget, found: KeyNames::for_scan(budget) };
-        let locked = client.enter(NumberSet::of(stripe)).await?;
-        scan_locked(client, &locked, slots, &options.filter, &mut progress);
-        client.leave(locked);
-        (cursor, left) = (progress.cursor, left - (budget - progress.budget));
-        let is_shown = |key: &&[u8]| !is_gone(&client.worker.borrow(), key);
-        progress.found.iter().filter(is_shown).for_each(|key| found.add(key));
-        if !is_short {
-            parts.push(std::mem::take(&mut found));
-            steps.next().await;
+        let mut progress = ScanProgress::new(cursor, budget);
+        let mut part = keys::Part::default();
+        while let Some(stripe) = progress.next_stripe(|stripe| may_skip_stripe(client, stripe)) {
+            let slots = scan::slots_of_stripe(stripe);
+            let locked = client.enter(NumberSet::of(stripe)).await?;
+            scan_locked(client, &locked, slots, &options.filter, &mut progress);
+            client.leave(locked);
         }
+        let is_shown = |key: &&[u8]| !is_gone(&client.worker.borrow(), key);
+        progress.found.iter().filter(is_shown).for_each(|key| part.add(key));
+        parts.push(part);
+        cursor = progress.cursor;
+        left -= budget - progress.budget;
+        steps.next().await;
     }
-    parts.push(found);
     let front = client.reply(|reply| write_cursor(reply, cursor));
     Ok(keys::send(client, front, parts).await)
 }
@@ -133,38 +131,25 @@ fn scan_at_once(
     database: usize,
     caller: Caller,
     args: &Args,
-) -> Option<(Cursor, keys::Part)> {
-    let options = scan::ScanOptions::parse(args).ok();
-    let scan::ScanOptions { cursor, count, filter } =
-        options.filter(|options| options.count <= keys::keys_per_step())?;
+) -> Option<ScanProgress> {
+    let options = scan::ScanOptions::parse(args).ok()?;
+    if options.count > keys::keys_per_step() {
+        return None;
+    }
     let now = expiry_clock(caller, worker.server().now().wall_ms);
     let bytes_max = worker.server().settings().reply_part_bytes();
-    let (mut cursor, mut examined) = (Cursor::from_number(cursor), 0);
-    let (mut found, mut is_simple) = (keys::Part::for_scan(count), true);
-    while let Some(slot) = cursor.slot()
-        && examined < count
-        && is_simple
+    let mut progress = ScanProgress::new(Cursor::from_number(options.cursor), options.count);
+    while let Some(stripe) = progress
+        .next_stripe(|stripe| worker.keyspace().databases[database].is_consistently_empty(stripe))
     {
-        let stripe = slot.stripe();
-        let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
-        if worker.keyspace().databases[database].is_consistently_empty(stripe) {
-            cursor = Cursor::at_slot(slots.end);
-            continue;
-        }
         let worker = worker.lock_one(stripe)?;
         let keys = &worker.keyspace().databases[database];
-        cursor = keys.scan_cells(slots, cursor, count - examined, |entry| {
-            examined += 1;
-            if filter.shows(&entry) && !is_gone(&worker, entry.key()) {
-                is_simple &= entry.expire_at().is_none_or(|at| now <= at);
-                is_simple &= found.len_bytes() + entry.key().len() <= bytes_max;
-                if is_simple {
-                    found.add(entry.key());
-                }
-            }
-        });
+        let expired = progress.advance(keys, now, scan::slots_of_stripe(stripe), &options.filter);
+        if !expired.is_empty() || progress.found.len_bytes() > bytes_max {
+            return None;
+        }
     }
-    is_simple.then_some((cursor, found))
+    Some(progress)
 }
 
 /// Returns whether a scan can skip a stripe without locking it, because it is empty, as most are in

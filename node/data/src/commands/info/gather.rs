@@ -182,7 +182,9 @@ impl Summary {
         let now = worker.server().now().wall_ms;
         for (summary, database) in self.databases.iter_mut().zip(worker.keyspace().databases.iter())
         {
-            *summary = DatabaseSummary::of(database, &database.totals(), now);
+            if summary.expires > 0 {
+                summary.average_ttl_ms = average_ttl_ms(database, now);
+            }
         }
     }
 
