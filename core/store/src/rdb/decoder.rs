@@ -98,7 +98,7 @@ impl ValueDecoder {
         let start = self.start;
         let collection = match &mut self.partial {
             PartialValue::String(string) => {
-                return string.resume(start, input).map(|bytes| StoredValue::String(bytes.into()));
+                return string.resume(input).map(|bytes| StoredValue::String(bytes.into()));
             }
             PartialValue::List(list) => list.resume(type_byte, start, input, builder),
             PartialValue::Set(set) => set.resume(type_byte, start, input, builder),

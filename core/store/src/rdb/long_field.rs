@@ -2,20 +2,17 @@
 
 use super::input::{DecodeError, Input};
 use super::length;
-use super::lzf::{self, Decompressor};
+use super::lzf;
 use super::module::item_opcode;
-use super::string::{self, Header};
+use super::string;
+use super::string_reader::StringReader;
 use crate::extension::{PAGE_BYTES, Pages};
 
 /// A shorter string is parsed in one piece.
 const BYTES_MIN: usize = 64 << 10;
 
 pub(super) struct LongField {
-    /// The position of the string, for errors.
-    start: usize,
-    /// The encoded bytes that are still to be read.
-    unread_bytes: usize,
-    decompressor: Option<Decompressor>,
+    reader: StringReader,
     pages: Pages,
     /// The output after the pages. It is long enough for any back reference.
     tail: Vec<u8>,
@@ -27,49 +24,29 @@ impl LongField {
     pub(super) fn begin(input: &mut Input) -> Option<LongField> {
         let mut ahead = input.clone();
         length::parse_plain(&mut ahead).ok().filter(|opcode| *opcode == item_opcode::STRING)?;
-        let start = ahead.position();
-        let (unread_bytes, decompressor) = match string::parse_header(&mut ahead).ok()? {
-            Header::Plain { length: length @ BYTES_MIN.. } => (length, None),
-            Header::Compressed { stored_bytes, length: length @ BYTES_MIN.. } => {
-                let growth = length.saturating_sub(stored_bytes);
-                if growth > stored_bytes * string::EXPANSION_MAX || !input.may_expand(growth) {
-                    return None;
-                }
-                (stored_bytes, Some(Decompressor::new(length)))
-            }
-            _ => return None,
-        };
+        let reader = StringReader::begin(&mut ahead)?;
+        let growth = reader.length().saturating_sub(reader.unread_bytes());
+        if reader.length() < BYTES_MIN
+            || growth > reader.unread_bytes() * string::EXPANSION_MAX
+            || growth > 0 && !input.may_expand(growth)
+        {
+            return None;
+        }
         *input = ahead;
         input.set_checkpoint();
-        let (pages, tail) = Default::default();
-        Some(LongField { start, unread_bytes, decompressor, pages, tail })
+        Some(LongField { reader, pages: Pages::default(), tail: Vec::new() })
     }
 
     /// Returns the string once it is complete, and a `CutShort` error until then.
     pub(super) fn resume(&mut self, input: &mut Input) -> Result<Pages, DecodeError> {
-        while self.unread_bytes > 0 {
-            let step_bytes = self.unread_bytes.min(PAGE_BYTES);
-            let step = input.clone().take(step_bytes)?;
-            let used = self.decode(step)?;
-            input.take(used)?;
-            input.set_checkpoint();
-            self.unread_bytes -= used;
+        while self.reader.unread_bytes() > 0 {
+            let step_bytes = self.reader.unread_bytes().min(PAGE_BYTES);
+            self.reader.read(input, step_bytes, Some(&mut self.tail))?;
             let whole_bytes = self.tail.len().saturating_sub(lzf::DISTANCE_MAX);
             self.add_pages(whole_bytes / PAGE_BYTES * PAGE_BYTES);
         }
         self.add_pages(self.tail.len());
         Ok(std::mem::take(&mut self.pages))
-    }
-
-    /// Appends the output of `step` to the tail, and returns how much of it has been used.
-    fn decode(&mut self, step: &[u8]) -> Result<usize, DecodeError> {
-        let Some(decompressor) = &mut self.decompressor else {
-            self.tail.extend_from_slice(step);
-            return Ok(step.len());
-        };
-        let is_last = step.len() == self.unread_bytes;
-        let used = decompressor.feed(step, is_last, Some(&mut self.tail));
-        used.map_err(|lzf::Corrupt| string::corrupt(self.start))
     }
 
     fn add_pages(&mut self, bytes: usize) {

@@ -6,8 +6,7 @@
 //! that are never touched.
 
 use super::input::{DecodeError, Input};
-use super::lzf::{self, Decompressor};
-use super::string::{self, Header};
+use super::string_reader::StringReader;
 
 /// An RDB string with at most this many encoded bytes is parsed in one piece instead of
 /// incrementally.
@@ -20,11 +19,7 @@ fn required_prefix_bytes(length: usize) -> usize {
 }
 
 pub(super) struct LongString {
-    /// The length of the long RDB string being read, after any decompression.
-    length: usize,
-    /// The number of encoded bytes of the long RDB string that are still to be read.
-    unread_bytes: usize,
-    decompressor: Option<Decompressor>,
+    reader: StringReader,
     output: Output,
 }
 
@@ -36,57 +31,34 @@ enum Output {
 
 impl LongString {
     /// Reads the next string's header if the string is long. If it is short, or the header is
-    /// invalid or incomplete, returns `None` and leaves `input` unchanged for [`string::parse`].
+    /// invalid or incomplete, returns `None` and leaves `input` unchanged for [`super::string::parse`].
     #[inline]
     pub(super) fn begin(input: &mut Input) -> Option<LongString> {
         let mut ahead = input.clone();
-        let (length, unread_bytes, decompressor) = match string::parse_header(&mut ahead).ok()? {
-            Header::Plain { length } => (length, length, None),
-            Header::Compressed { stored_bytes, length } => {
-                (length, stored_bytes, Some(Decompressor::new(length)))
-            }
-            Header::Integer(_) => return None,
-        };
-        if unread_bytes <= required_prefix_bytes(length) {
+        let reader = StringReader::begin(&mut ahead)?;
+        if reader.unread_bytes() <= required_prefix_bytes(reader.length()) {
             return None;
         }
         *input = ahead;
         input.set_checkpoint();
-        Some(LongString { length, unread_bytes, decompressor, output: Output::Unallocated })
+        Some(LongString { reader, output: Output::Unallocated })
     }
 
     /// Continues decoding a long RDB string, decompressing it if necessary. Returns it once it is
-    /// complete, and a `CutShort` error until then. `start` is the position of its header, for
-    /// errors.
-    pub(super) fn resume(
-        &mut self,
-        start: usize,
-        input: &mut Input,
-    ) -> Result<Vec<u8>, DecodeError> {
+    /// complete, and a `CutShort` error until then.
+    pub(super) fn resume(&mut self, input: &mut Input) -> Result<Vec<u8>, DecodeError> {
         if let Output::Unallocated = self.output {
-            input.clone().take(required_prefix_bytes(self.length))?;
-            self.output = Output::Buffer(Vec::with_capacity(self.length));
+            input.clone().take(required_prefix_bytes(self.reader.length()))?;
+            self.output = Output::Buffer(Vec::with_capacity(self.reader.length()));
         }
-        let arrived = &input.rest()[..input.rest().len().min(self.unread_bytes)];
-        let is_last = arrived.len() == self.unread_bytes;
+        let arrived_bytes = input.rest().len().min(self.unread_bytes());
+        let is_last = arrived_bytes == self.unread_bytes();
+        let needs = input.position() + arrived_bytes + 1;
         let buffer = match &mut self.output {
             Output::Buffer(buffer) => Some(buffer),
             _ => None,
         };
-        let used = match (&mut self.decompressor, buffer) {
-            (Some(decompressor), buffer) => decompressor
-                .feed(arrived, is_last, buffer)
-                .map_err(|lzf::Corrupt| string::corrupt(start))?,
-            (None, Some(buffer)) => {
-                buffer.extend_from_slice(arrived);
-                arrived.len()
-            }
-            (None, None) => arrived.len(),
-        };
-        let needs = input.position() + arrived.len() + 1;
-        input.take(used)?;
-        input.set_checkpoint();
-        self.unread_bytes -= used;
+        self.reader.read(input, arrived_bytes, buffer)?;
         if !is_last {
             return Err(DecodeError::CutShort { needs });
         }
@@ -101,7 +73,7 @@ impl LongString {
     }
 
     pub(super) fn unread_bytes(&self) -> usize {
-        self.unread_bytes
+        self.reader.unread_bytes()
     }
 }
 
@@ -111,6 +83,7 @@ mod tests {
 
     use super::*;
     use crate::rdb::decoder::testing::in_pieces;
+    use crate::rdb::string;
 
     /// Generates a string of which about half is compressible.
     fn text(length: usize, mut seed: u64) -> Vec<u8> {
@@ -126,10 +99,7 @@ mod tests {
         let bytes = [&b"\x80\x20\0\0\0"[..], &[0; 1 << 20]].concat();
         let mut input = Input::new(&bytes);
         let mut string = LongString::begin(&mut input).unwrap();
-        assert_eq!(
-            string.resume(0, &mut input),
-            Err(DecodeError::CutShort { needs: 5 + (8 << 20) })
-        );
+        assert_eq!(string.resume(&mut input), Err(DecodeError::CutShort { needs: 5 + (8 << 20) }));
         assert!(matches!(string.output, Output::Unallocated));
     }
 
@@ -162,7 +132,7 @@ mod tests {
                     string.discard_elements();
                 }
                 let (found, position) =
-                    in_pieces(&input, piece_bytes, |input| string.resume(0, input));
+                    in_pieces(&input, piece_bytes, |input| string.resume(input));
                 prop_assert_eq!(found.as_ref().err(), expected.as_ref().err());
                 if let Ok(found) = found {
                     prop_assert_eq!(position, end);

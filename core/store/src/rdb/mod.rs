@@ -45,6 +45,7 @@ pub mod slices;
 pub mod sorted_set;
 pub mod stream;
 pub mod string;
+mod string_reader;
 pub mod value;
 pub mod version;
 
