@@ -12,6 +12,7 @@ pub mod pattern;
 pub mod random;
 pub mod structs;
 pub mod text;
+mod window;
 
 /// The indices of the integer slots in a Lua state ([`Stack::kept`](crate::lua::Stack::kept)) where
 /// `math.random` and `cjson` keep their state.

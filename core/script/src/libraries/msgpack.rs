@@ -5,6 +5,7 @@
 
 use super::DOCUMENT_BYTES;
 use super::arguments::{integer, integer_or, text, truncated};
+use super::window::Window;
 use crate::lua::{LuaError, LuaType, Results, Stack};
 
 /// The nesting depth at which `cmsgpack.pack` encodes a Lua table as nil, which also terminates
@@ -203,7 +204,7 @@ fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
     let limit = if is_all { i64::MAX } else { limit };
     let mut unpacker = Unpacker::new(offset as usize);
     let mut count = 0;
-    while unpacker.at < length && i64::from(count) < limit {
+    while unpacker.input.position() < length && i64::from(count) < limit {
         unpacker.push_value(stack)?;
         count += 1;
     }
@@ -211,7 +212,8 @@ fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
         return Ok(count);
     }
     reserve(stack, "in function mp_unpack_full")?;
-    stack.push_number(if unpacker.at == length { -1.0 } else { unpacker.at as f64 });
+    let end = unpacker.input.position();
+    stack.push_number(if end == length { -1.0 } else { end as f64 });
     stack.insert(2);
     Ok(count + 1)
 }
@@ -220,13 +222,13 @@ fn reserve(stack: &mut Stack, what: &str) -> Result<(), LuaError> {
     stack.reserve(1).map_err(|_| LuaError::new(format!("stack overflow ({what})")))
 }
 
+/// Small, because `unpack_one` may read a single byte of a long string.
+const WINDOW_BYTES: usize = 512;
+
 /// A MessagePack decoder for the string that a script passed as the first argument.
 struct Unpacker {
-    at: usize,
+    input: Window<WINDOW_BYTES>,
     steps: usize,
-    /// A copy of the string from `window_at` on, because each access to Lua is a call.
-    window: Vec<u8>,
-    window_at: usize,
 }
 
 /// The result of reading one MessagePack item.
@@ -251,11 +253,8 @@ struct UnpackFrame {
 }
 
 impl Unpacker {
-    /// Small, because `unpack_one` may read a single byte of a long string.
-    const WINDOW_BYTES: usize = 512;
-
     fn new(at: usize) -> Unpacker {
-        Unpacker { at, steps: 0, window: Vec::new(), window_at: at }
+        Unpacker { input: Window::new(at), steps: 0 }
     }
 
     /// Decodes one MessagePack value and pushes it on the Lua stack. Uses an explicit stack instead
@@ -340,37 +339,25 @@ impl Unpacker {
     }
 
     fn push_string(&mut self, stack: &mut Stack, length: usize) -> Result<(), LuaError> {
-        let end = self.at + length;
-        match self.copied().get(..length) {
+        let start = self.input.position();
+        let end = start + length;
+        match self.input.copied().get(..length) {
             Some(text) => stack.push_bytes(text),
             None if end > stack.len(1) => return Err(missing()),
-            None => stack.push_part(1, self.at..end)?,
+            None => stack.push_part(1, start..end)?,
         }
-        self.at = end;
+        self.input.skip(length);
         Ok(())
     }
 
     #[inline]
     fn take<const N: usize>(&mut self, stack: &Stack) -> Result<[u8; N], LuaError> {
-        if self.copied().len() < N {
-            self.move_window(stack);
+        if self.input.copied().len() < N {
+            self.input.fill(stack);
         }
-        let taken = *self.copied().first_chunk().ok_or_else(missing)?;
-        self.at += N;
+        let taken = *self.input.copied().first_chunk().ok_or_else(missing)?;
+        self.input.skip(N);
         Ok(taken)
-    }
-
-    /// Returns the unread part of the window.
-    fn copied(&self) -> &[u8] {
-        self.window.get(self.at - self.window_at..).unwrap_or_default()
-    }
-
-    #[cold]
-    fn move_window(&mut self, stack: &Stack) {
-        let rest = stack.bytes(1).unwrap_or_default().get(self.at..).unwrap_or_default();
-        self.window.clear();
-        self.window.extend_from_slice(&rest[..rest.len().min(Self::WINDOW_BYTES)]);
-        self.window_at = self.at;
     }
 }
 

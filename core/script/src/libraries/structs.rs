@@ -18,6 +18,7 @@
 use memchr::memchr;
 
 use super::arguments::{integer_or, number, refused, text, truncated};
+use super::window::Window;
 use crate::lua::{LuaError, Results, Stack};
 
 /// The maximum size of an integer in a format string of Lua's `struct` library, in bytes.
@@ -66,40 +67,31 @@ const WINDOW_BYTES: usize = 16;
 /// A cursor over the format string that a script passed as the first argument to a `struct` library
 /// function.
 struct Format {
-    at: usize,
-    /// A copy of the part of the string that contains `at`, because each access to Lua is a call.
-    window: [u8; WINDOW_BYTES],
+    text: Window<WINDOW_BYTES>,
     is_big_endian: bool,
     alignment: usize,
 }
 
 impl Format {
     fn new(stack: &Stack) -> Format {
-        Format { at: 0, window: Format::window(stack, 0), is_big_endian: false, alignment: 1 }
+        let mut text = Window::new(0);
+        text.fill(stack);
+        Format { text, is_big_endian: false, alignment: 1 }
     }
 
-    /// Returns the bytes from `start` on, padded with the zeros that end a format.
-    fn window(stack: &Stack, start: usize) -> [u8; WINDOW_BYTES] {
-        let rest = stack.bytes(1).and_then(|format| format.get(start..)).unwrap_or_default();
-        let mut window = [0; WINDOW_BYTES];
-        window.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
-        window
-    }
-
+    /// Returns the next byte. A zero ends a format.
     fn byte(&self) -> Option<u8> {
-        Some(self.window[self.at % WINDOW_BYTES]).filter(|byte| *byte != 0)
+        self.text.copied().first().copied().filter(|byte| *byte != 0)
     }
 
     #[inline]
     fn advance(&mut self, stack: &Stack) -> Result<(), LuaError> {
-        self.at += 1;
-        if self.at.is_multiple_of(WINDOW_BYTES) { self.refill(stack) } else { Ok(()) }
-    }
-
-    #[cold]
-    fn refill(&mut self, stack: &Stack) -> Result<(), LuaError> {
-        self.window = Format::window(stack, self.at);
-        if self.at.is_multiple_of(512 * WINDOW_BYTES) { stack.pulse() } else { Ok(()) }
+        self.text.skip(1);
+        let position = self.text.position();
+        if position.is_multiple_of(WINDOW_BYTES) {
+            self.text.fill(stack);
+        }
+        if position.is_multiple_of(512 * WINDOW_BYTES) { stack.pulse() } else { Ok(()) }
     }
 
     fn number(&mut self, stack: &Stack, default: usize) -> Result<usize, LuaError> {
