@@ -22,21 +22,17 @@ pub struct CronState {
     /// For each flush, the key tables that are being freed incrementally.
     pub detached: Vec<Vec<DetachedTables>>,
     /// Whether to compare the memory with `maxmemory` at the end of this iteration.
-    pub(crate) eviction_is_due: bool,
+    eviction_is_due: bool,
     /// The smallest number of bytes by which the node was still over `maxmemory` when an eviction
     /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
     /// for longer while the excess is above this.
     pub unevicted_bytes: Option<u64>,
-    /// Whether this worker has yet to evict for its writes. If not, any excess over `maxmemory` is
-    /// due to reads, which must not evict keys.
-    pub(crate) owes_eviction: bool,
     pub(crate) allowance: Allowance,
     /// The last sum of the node's memory, until the node has been told.
     pub(crate) unreported_memory: Option<Ledger>,
-    /// The worker's number of changes when it last considered evicting in the background.
-    pub(crate) checked_changes: u64,
-    /// The least memory that the indexes have had in a sum since then.
-    pub(crate) checked_index_bytes: u64,
+    /// The least memory that the accounts which reads can raise have had since this worker's last
+    /// write. Eviction counts them at that value.
+    pub(crate) reader_bytes_at_write: u64,
     next_ticket_stripe: usize,
 }
 
@@ -54,7 +50,6 @@ impl CronState {
     #[inline]
     pub(crate) fn request_eviction(&mut self) {
         self.eviction_is_due = true;
-        self.owes_eviction = true;
     }
 
     /// Returns whether eviction is due or flushed tables remain to be freed, so that the event loop
@@ -75,8 +70,8 @@ impl<N: Node> Worker<N> {
         if self.cron().expiry_unfinished {
             self.run_active_expiry(None);
         }
-        if self.cron().eviction_is_due {
-            self.evict_if_over_memory();
+        if std::mem::take(&mut self.cron_mut().eviction_is_due) {
+            self.evict_after_writes();
             self.defragment_after_evictions();
         }
     }
@@ -93,6 +88,7 @@ impl<N: Node> Worker<N> {
         }
         self.maintain_tier();
         self.evict_if_over_memory();
+        self.disconnect_stalled_clients();
         self.shared().raise_memory_peak(self.memory_bytes() as i64, self.server().now().wall_ms);
         // This releases libraries that have been deleted since the last FCALL.
         self.functions();

@@ -2,6 +2,10 @@
 //! memory counts, [`super::allowance`] when it is added up, and
 //! [`ringfort_core::maintenance::eviction`] selects the keys. With a [tier](crate::tier), both are
 //! a last resort.
+//!
+//! A read must not evict keys, although it raises some accounts, such as the clients' buffers. So
+//! eviction counts those accounts at their value of the last write. Its only rule is then to evict
+//! while the sum exceeds the limit.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -27,23 +31,23 @@ const CATCH_UP_STEPS_MAX: usize = 1024;
 const STALLED_FRACTION: u64 = 8;
 
 impl<N: Node> Worker<N> {
-    /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
-    /// iteration with writes.
+    /// Evicts keys if earlier writes have left the node over `maxmemory`. Runs periodically.
     pub(crate) fn evict_if_over_memory(&mut self) {
-        let is_due = std::mem::take(&mut self.cron_mut().eviction_is_due);
-        if N::is_data_partial(self) {
-            return;
+        if self.is_memory_limited() {
+            let ledger = self.read_ledger();
+            self.evict_in_background(ledger);
+            self.report_memory();
         }
-        let has_written = self.has_unchecked_writes() || self.cron().owes_eviction;
-        self.settle_eviction();
-        if self.settings().maxmemory == 0 {
-            return;
-        }
-        if !is_due || !self.spend_allowance() {
-            self.sum_and_evict(has_written);
-        }
-        if let Some(ledger) = self.cron_mut().unreported_memory.take() {
-            N::on_memory_accounted(self, ledger);
+    }
+
+    /// Evicts keys for the writes of this event loop iteration.
+    pub(crate) fn evict_after_writes(&mut self) {
+        if self.is_memory_limited() {
+            if !self.spend_allowance() {
+                let ledger = self.read_ledger_for_write();
+                self.evict_in_background(ledger);
+            }
+            self.report_memory();
         }
     }
 
@@ -51,68 +55,51 @@ impl<N: Node> Worker<N> {
     /// once all have the data or the new configuration.
     pub fn enforce_maxmemory(&mut self) {
         self.measure_slow_accounts();
-        self.cron_mut().request_eviction();
-        self.evict_if_over_memory();
+        self.evict_after_writes();
     }
 
-    /// Notes that this worker's writes so far need no eviction, so that no later excess counts as
-    /// theirs.
-    pub(crate) fn settle_eviction(&mut self) {
-        self.cron_mut().checked_changes = self.keyspace().stats.dirty;
-        self.cron_mut().owes_eviction = false;
+    fn is_memory_limited(&self) -> bool {
+        self.settings().maxmemory > 0 && !N::is_data_partial(self)
     }
 
-    /// Whether this worker has changed keys since it last considered evicting in the background.
-    fn has_unchecked_writes(&self) -> bool {
-        self.keyspace().stats.dirty != self.cron().checked_changes
+    fn report_memory(&mut self) {
+        if let Some(ledger) = self.cron_mut().unreported_memory.take() {
+            N::on_memory_accounted(self, ledger);
+        }
     }
 
-    fn sum_and_evict(&mut self, has_written: bool) {
-        let ledger = self.read_ledger();
-        let counted_bytes = ledger.counted_bytes();
-        let excess = counted_bytes.saturating_sub(self.settings().maxmemory);
-        if excess == 0 {
+    fn evict_in_background(&mut self, ledger: Ledger) {
+        let has_room = self.excess_bytes(&ledger) == 0;
+        if has_room {
             self.cron_mut().unevicted_bytes = None;
         }
-        // Indexes change in the background, so their memory is known only some time after a write.
-        // A node that evicts only for writes would then stay over its limit. So their growth counts
-        // as a write, unless clients and caches explain the excess: a read must not evict keys.
-        let index_bytes =
-            std::mem::replace(&mut self.cron_mut().checked_index_bytes, ledger.indexes);
-        let has_indexed = ledger.indexes > index_bytes && excess > ledger.bytes_of_readers();
-        let has_written = has_written || has_indexed;
-        let is_needed = excess > 0 && (has_written || excess > self.tolerated_bytes(&ledger));
-        let is_postponed = is_needed && !self.may_evict_early();
-        self.cron_mut().owes_eviction = is_postponed && has_written;
-        if !is_needed || is_postponed {
-            return self.renew_allowance(counted_bytes, false);
+        if has_room || !self.may_evict_early() {
+            return self.renew_allowance(ledger.counted_bytes(), false);
         }
         // If several workers evicted here, each would evict for the same excess. So only one does,
         // and it continues until the node is under its limit.
         self.cron_mut().allowance.end();
         if !self.shared().is_evicting.swap(true, Acquire) {
-            self.evict(counted_bytes, u64::MAX);
+            self.evict(ledger, u64::MAX);
             self.shared().is_evicting.store(false, Release);
         }
     }
 
-    /// Returns the excess over `maxmemory` for which only a write evicts keys. Subscribers and
-    /// senders that have stalled could otherwise keep their memory on top of a full cache.
-    fn tolerated_bytes(&self, ledger: &Ledger) -> u64 {
-        // Reads also bring values into memory.
-        if self.tier().is_some() {
-            return u64::MAX;
+    /// Disconnects stalled clients if a cache is far over its limit. They would otherwise keep their
+    /// memory on top of it for as long as nothing is written.
+    pub(crate) fn disconnect_stalled_clients(&mut self) {
+        let maxmemory = self.settings().maxmemory;
+        if !self.is_memory_limited() || !self.may_evict_early() || self.leaves_memory_to_primary() {
+            return;
         }
-        let stalled_bytes_max =
-            self.settings().maxmemory / STALLED_FRACTION / self.server().workers() as u64;
-        if ledger.clients <= stalled_bytes_max {
-            return ledger.bytes_of_readers();
-        }
-        let now_ms = self.server().now().mono_ms();
-        let connections = self.server().connections().iter();
-        let stalled_bytes: u64 =
-            connections.map(|(_, connection)| connection.stalled_bytes(now_ms) as u64).sum();
-        if stalled_bytes > stalled_bytes_max { 0 } else { ledger.bytes_of_readers() }
+        let ledger = self.read_ledger();
+        let excess_of_readers =
+            ledger.counted_bytes().saturating_sub(maxmemory) - self.excess_bytes(&ledger);
+        let bytes =
+            excess_of_readers.min(ledger.clients).saturating_sub(maxmemory / STALLED_FRACTION);
+        // The other workers close their clients for the same excess.
+        let own_bytes = bytes.div_ceil(self.server().workers() as u64);
+        ringfort_server::evict_stalled_clients(self, own_bytes as usize);
     }
 
     /// Tells the other workers of a large change in this one's keys. Runs before replies are sent.
@@ -122,27 +109,41 @@ impl<N: Node> Worker<N> {
             && self.server().workers() > 1
             && self.cron().allowance.is_outdated(&self.shared().fill, thread_dataset_bytes())
         {
-            let counted_bytes = self.sum_memory();
-            let has_written = self.has_unchecked_writes();
-            self.cron_mut().eviction_is_due |=
-                has_written && counted_bytes > self.settings().maxmemory;
-            self.renew_allowance(counted_bytes, false);
+            let ledger = self.read_ledger();
+            if self.excess_bytes(&ledger) > 0 {
+                self.cron_mut().request_eviction();
+            }
+            self.renew_allowance(ledger.counted_bytes(), false);
         }
     }
 
     /// Returns the node's balances, and keeps them for [`Node::on_memory_accounted`].
-    fn read_ledger(&mut self) -> Ledger {
+    pub(crate) fn read_ledger(&mut self) -> Ledger {
         let ledger = self.ledger();
+        let reader_bytes = self.reader_bytes(&ledger);
         let cron = self.cron_mut();
         cron.unreported_memory = Some(ledger);
-        // Eviction lowers this balance by an estimate. If an index frees less, that must count as
-        // growth, even if it is corrected before the next check.
-        cron.checked_index_bytes = cron.checked_index_bytes.min(ledger.indexes);
+        // Writes may take the room that readers have freed, and readers must not then reclaim it.
+        cron.reader_bytes_at_write = cron.reader_bytes_at_write.min(reader_bytes);
         ledger
     }
 
-    fn sum_memory(&mut self) -> u64 {
-        self.read_ledger().counted_bytes()
+    /// Like [`Self::read_ledger`], but eviction then counts all accounts in full.
+    fn read_ledger_for_write(&mut self) -> Ledger {
+        self.cron_mut().reader_bytes_at_write = u64::MAX;
+        self.read_ledger()
+    }
+
+    /// Returns the balance of the accounts that reads can raise.
+    fn reader_bytes(&self, ledger: &Ledger) -> u64 {
+        // With a tier, reads also bring values into memory.
+        ledger.bytes_of_readers() + if self.tier().is_some() { ledger.keys } else { 0 }
+    }
+
+    /// Returns the bytes to evict, given the latest result of [`Self::read_ledger`].
+    fn excess_bytes(&self, ledger: &Ledger) -> u64 {
+        let read_bytes = self.reader_bytes(ledger) - self.cron().reader_bytes_at_write;
+        (ledger.counted_bytes() - read_bytes).saturating_sub(self.settings().maxmemory)
     }
 
     fn renew_allowance(&mut self, counted_bytes: u64, has_evicted: bool) {
@@ -250,7 +251,8 @@ impl<N: Node> Worker<N> {
         if self.leaves_memory_to_primary() || self.spend_allowance() {
             return Ok(());
         }
-        let counted_bytes = self.sum_memory();
+        let ledger = self.read_ledger_for_write();
+        let counted_bytes = ledger.counted_bytes();
         let has_room = counted_bytes <= self.settings().maxmemory;
         if !has_room && self.does_tier_prevent_eviction() {
             // This write proceeds, and the next ones wait for the tier.
@@ -265,28 +267,26 @@ impl<N: Node> Worker<N> {
         // One large write leaves its excess to the background. A series of them, such as scripts
         // that each add thousands of keys, must not outrun eviction.
         let excess_max = self.cron().unevicted_bytes.unwrap_or(u64::MAX);
-        if self.evict(counted_bytes, excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
+        if self.evict(ledger, excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
     }
 
     /// Evicts keys for one time slice, and longer while the node is more than `excess_max` bytes
     /// over `maxmemory`. Returns whether a write may proceed: the node is under its limit, or keys
     /// were evicted, or can be once their stripes are unlocked or writes resume. The periodic check
-    /// then continues, which with a tier would otherwise wait for another write.
-    fn evict(&mut self, mut counted_bytes: u64, excess_max: u64) -> bool {
+    /// then continues.
+    fn evict(&mut self, mut ledger: Ledger, excess_max: u64) -> bool {
         // While writes are held, they wait or are refused for the real cause. An OOM error would
         // hide that cause, and would also fail read-only transactions.
         if self.is_eviction_held() {
-            self.renew_allowance(counted_bytes, false);
-            let is_postponed = !self.is_eviction_forbidden();
-            self.cron_mut().owes_eviction |= is_postponed;
-            return is_postponed;
+            self.renew_allowance(ledger.counted_bytes(), false);
+            return !self.is_eviction_forbidden();
         }
         let started_us = monotonic_us();
         let slice_us = self.settings().eviction_slice_us;
         let key_bytes = thread_dataset_bytes();
         let mut steps = 0;
         let may_write = loop {
-            let excess = counted_bytes.saturating_sub(self.settings().maxmemory);
+            let excess = self.excess_bytes(&ledger);
             if excess == 0 || steps > 0 && self.does_tier_prevent_eviction() {
                 self.cron_mut().unevicted_bytes = None;
                 break true;
@@ -302,19 +302,16 @@ impl<N: Node> Worker<N> {
             // part of an index.
             let has_evicted = self.evict_step(Victims::Any, excess.div_ceil(2) as usize).is_some();
             // Sum once per step, because other workers allocate and free meanwhile.
-            counted_bytes = self.sum_memory();
+            ledger = self.read_ledger();
             if !has_evicted {
-                let has_room = counted_bytes <= self.settings().maxmemory;
-                let are_victims_locked = !has_room && self.has_victims();
-                self.cron_mut().owes_eviction |= are_victims_locked;
-                break steps > 0 || has_room || are_victims_locked;
+                break steps > 0 || self.excess_bytes(&ledger) == 0 || self.has_victims();
             }
             steps += 1;
         };
-        if counted_bytes <= self.settings().maxmemory {
+        if self.excess_bytes(&ledger) == 0 {
             self.note_room_made(key_bytes - thread_dataset_bytes());
         }
-        self.renew_allowance(counted_bytes, steps > 0);
+        self.renew_allowance(ledger.counted_bytes(), steps > 0);
         self.server_mut().clock_mut().refresh_wall_clock();
         self.server_mut().note_latency("eviction-cycle", monotonic_us() - started_us);
         may_write

@@ -46,7 +46,7 @@ pub use connection::table::Connections;
 pub use event_loop::command_source::CommandSource;
 pub use event_loop::output::close_on_output_limit;
 pub use event_loop::{input, launch, reactor};
-pub use features::eviction::enforce_client_limit;
+pub use features::eviction::{enforce_client_limit, evict_stalled_clients};
 pub use features::{holds, info, memory, monitor, outgoing};
 pub use ringfort_net::os_error::{OsError, os_error_text};
 pub use role::client::{Client, start_task};

@@ -92,7 +92,9 @@ impl<N: Node> Worker<N> {
     pub(crate) fn end_backlog_waits(&mut self) {
         if self.pubsub().are_events_backlogged && !self.is_publishing_backlogged() {
             self.pubsub_mut().are_events_backlogged = false;
-            self.cron_mut().eviction_is_due = true;
+            if self.cron().unevicted_bytes.is_some() {
+                self.cron_mut().request_eviction();
+            }
         }
     }
 }

@@ -205,10 +205,10 @@ impl<N: Node> Worker<N> {
     /// Adds up the node's memory, and returns how much this worker should demote.
     fn bytes_to_demote(&mut self) -> u64 {
         let sum = self.memory_sum();
-        if sum.counted_bytes <= sum.limit_bytes && !N::is_data_partial(self) {
-            self.settle_eviction();
+        if sum.counted_bytes <= sum.limit_bytes {
+            // The values that reads load from now on must not count as those of the last write.
+            self.read_ledger();
         }
-
         let own_bytes = self.growing_bytes();
         let has_staged = self.node_mut().staged_databases().next().is_some();
         let is_eager = self.settings().tier.is_eager;

@@ -241,6 +241,26 @@ fn a_queued_transaction_counts_until_its_client_is_gone() {
     }
 }
 
+/// Regression: such clients evicted keys, although nothing was written.
+#[test]
+fn a_stalled_client_of_a_full_cache_is_disconnected_and_evicts_nothing() {
+    for workers in [1, 4] {
+        let node = cache(workers).node();
+        run_all(&mut node.connect(), &["DEBUG POPULATE 10000 key 1000"]);
+        leave_room(&node, 64 * KB);
+        let mut short = node.connect();
+        short.send(b"*2\r\n$4\r\nECHO\r\n$2\r\nx");
+        let mut long = node.connect();
+        long.send(b"*2\r\n$4\r\nECHO\r\n$8000000\r\n");
+        long.send(&vec![b'x'; 7_000_000]);
+        assert_eq!(long.read_to_close(), b"");
+        assert_eq!(number(&node, "evicted_clients"), 1);
+        assert_eq!(number(&node, "evicted_keys"), 0);
+        short.send(b"y\r\n");
+        assert_eq!(short.read(), Reply::bulk("xy"));
+    }
+}
+
 #[test]
 fn scripts_and_tracked_keys_count_as_caches() {
     let node = Node::ringfort(4);

@@ -103,6 +103,27 @@ fn measure_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, Connectio
     clients
 }
 
+/// Closes this worker's stalled clients, the largest first, until they have freed `bytes`.
+pub fn evict_stalled_clients<R: Role>(role: &mut R, mut bytes: usize) {
+    if bytes == 0 {
+        return;
+    }
+    let now_ms = role.server().now().mono_ms();
+    let connections = role.server().connections().iter();
+    let mut stalled: Vec<_> = connections
+        .filter(|(_, connection)| may_be_evicted(connection))
+        .map(|(_, connection)| (connection.stalled_bytes(now_ms), connection.index()))
+        .filter(|(stalled_bytes, _)| *stalled_bytes >= LARGE_BYTES)
+        .collect();
+    stalled.cold_sort_by_key(|client| *client);
+    while bytes > 0
+        && let Some((stalled_bytes, index)) = stalled.pop()
+    {
+        bytes = bytes.saturating_sub(stalled_bytes);
+        evict_client(role, index);
+    }
+}
+
 fn evict_client<R: Role>(role: &mut R, index: ConnectionId) {
     let server = role.server_mut();
     if let Some(connection) = server.connection(index) {

@@ -162,10 +162,10 @@ impl<R: Peers> Connection<R> {
             replace(&mut self.charged_referenced_bytes, charge.referenced_bytes as u32) as usize;
     }
 
-    /// Returns the memory held for a client that has been inactive for 200 ms: a subscriber's
+    /// Returns the memory held for a client that has been inactive for a second: a subscriber's
     /// unsent messages, or another client's incomplete command.
-    pub fn stalled_bytes(&self, now_ms: u64) -> usize {
-        const STALL_MS: u64 = 200;
+    pub(crate) fn stalled_bytes(&self, now_ms: u64) -> usize {
+        const STALL_MS: u64 = 1000;
         if !self.kind.is_client() || now_ms < self.active_ms + STALL_MS {
             return 0;
         }
