@@ -11,6 +11,7 @@
 
 mod counts;
 mod directory;
+mod listeners;
 mod subscribers;
 mod sync {
     pub(super) use std::sync::atomic::{AtomicU64, Ordering};

@@ -224,6 +224,9 @@ fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box
     settle_receiving(server, &mut connection, pauses);
     if !connection.output().is_empty() || connection.is_closing() {
         server.mark_dirty(index, &mut connection);
+    } else if connection.is_blocked_on_keys() {
+        // It may be idle for long, and no send will return its buffer.
+        server.buffers_mut().reuse(std::mem::take(connection.output_mut()));
     }
     finish_input(role, index, connection);
 }

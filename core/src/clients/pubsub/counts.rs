@@ -12,8 +12,9 @@ pub struct SubscriberCounts {
     names: [HashMap<Box<[u8]>, ByWorker>; KINDS],
 }
 
-/// Pairs of a worker and its number of subscribers, which is not zero.
-type ByWorker = Vec<(u16, u32)>;
+/// Pairs of a worker and its number of subscribers, which is not zero. Most names have one pair, so
+/// there is no spare capacity.
+type ByWorker = Box<[(u16, u32)]>;
 
 /// The audience of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl SubscriberCounts {
         };
         match counts.iter_mut().find(|(at, _)| usize::from(*at) == worker) {
             Some((_, count)) => *count += 1,
-            None => counts.push((worker as u16, 1)),
+            None => *counts = [&**counts, &[(worker as u16, 1)]].concat().into(),
         }
     }
 
@@ -56,7 +57,7 @@ impl SubscriberCounts {
         if let Some(place) = counts.iter().position(|(at, _)| usize::from(*at) == worker) {
             counts[place].1 -= 1;
             if counts[place].1 == 0 {
-                counts.swap_remove(place);
+                *counts = [&counts[..place], &counts[place + 1..]].concat().into();
             }
         }
         if counts.is_empty() {

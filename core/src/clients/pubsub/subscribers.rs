@@ -7,6 +7,7 @@ use ahash::{HashMap, HashSet};
 use ringfort_resp::text::glob::{self, Case};
 
 use super::directory::is_copied;
+use super::listeners::Listeners;
 use super::{KINDS, SubscriptionKind, Version};
 use crate::clients::remove_and_shrink;
 
@@ -19,9 +20,6 @@ pub type Name = Rc<[u8]>;
 
 /// A list of channel names or patterns, with their subscription type.
 pub type Names = (SubscriptionKind, Vec<Name>);
-
-/// The subscribers of one name, each with the versions of the messages that it receives.
-type Listeners = HashMap<Subscriber, Range<Version>>;
 
 /// The subscriptions, indexed both by channel or pattern and by client.
 #[derive(Debug, Default)]
@@ -45,8 +43,8 @@ impl Subscribers {
 
     /// Estimates the memory of a subscription, here and in the node's directory.
     pub fn bytes_of(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
-        const LOCAL_BYTES: usize = 300;
-        const DIRECTORY_BYTES: usize = 120;
+        const LOCAL_BYTES: usize = 130;
+        const DIRECTORY_BYTES: usize = 65;
         let copies = if is_copied(kind, name) { 1 + self.further_copies } else { 1 };
         LOCAL_BYTES + name.len() + copies * (DIRECTORY_BYTES + name.len())
     }
@@ -64,7 +62,7 @@ impl Subscribers {
             None => name.into(),
         };
         own.insert(Rc::clone(&name));
-        names.entry(name).or_default().insert(client, Version::default()..Version::NEVER);
+        names.entry(name).and_modify(|known| known.add(client)).or_insert(Listeners::of(client));
         true
     }
 
@@ -88,17 +86,15 @@ impl Subscribers {
         kind: SubscriptionKind,
         name: &[u8],
     ) -> Option<&mut Range<Version>> {
-        self.names[kind as usize].get_mut(name)?.get_mut(&client)
+        self.names[kind as usize].get_mut(name)?.versions_mut(client)
     }
 
     /// Ends the deliveries to a client that has [left](Subscribers::leave).
     pub fn stop_delivery(&mut self, client: Subscriber, kind: SubscriptionKind, name: &[u8]) {
         let names = &mut self.names[kind as usize];
-        if let Some(listeners) = names.get_mut(name) {
-            listeners.remove(&client);
-            if listeners.is_empty() {
-                remove_and_shrink(names, name);
-            }
+        let was_last = names.get_mut(name).is_some_and(|listeners| listeners.remove(client));
+        if was_last {
+            remove_and_shrink(names, name);
         }
     }
 
@@ -143,7 +139,7 @@ impl Subscribers {
         version: Version,
     ) -> impl Iterator<Item = Subscriber> {
         let listeners = self.names[kind as usize].get(channel);
-        listeners.into_iter().flat_map(move |listeners| counted(listeners, version))
+        listeners.into_iter().flat_map(move |listeners| listeners.counted(version))
     }
 
     /// Returns the patterns that match `channel`, each with its subscribers that receive a message of
@@ -156,13 +152,8 @@ impl Subscribers {
         self.names[SubscriptionKind::Pattern as usize]
             .iter()
             .filter(|(pattern, _)| glob::matches(pattern, channel, Case::Sensitive))
-            .map(move |(pattern, listeners)| (&**pattern, counted(listeners, version)))
+            .map(move |(pattern, listeners)| (&**pattern, listeners.counted(version)))
     }
-}
-
-fn counted(listeners: &Listeners, version: Version) -> impl Iterator<Item = Subscriber> {
-    let counted = listeners.iter().filter(move |(_, versions)| versions.contains(&version));
-    counted.map(|(client, _)| *client)
 }
 
 #[cfg(test)]
