@@ -72,8 +72,11 @@ fn change(value: &mut LargeValue, hasher: &Hasher, (number, member, hash_of_it):
             assert!(!hash.set(hasher, *hash_of_it, member, b"other", FieldExpiry::Clear));
         }
         LargeValue::SortedSet(set) => {
+            let ringfort_collections::LargeSortedSet::Tree(set) = &mut **set else {
+                unreachable!("it has many members")
+            };
             let another = |old: f64| (old as u64 * 31 % ELEMENTS) as f64 + 0.5;
-            assert!(set.make_tree(hasher).update(hasher, member, |old| old.map(another)).is_some());
+            assert!(set.update(hasher, member, |old| old.map(another)).is_some());
         }
         LargeValue::List(list) => {
             list.set(*number as usize, Element::of(member), Limit::of_setting(-2));

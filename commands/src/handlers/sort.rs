@@ -80,7 +80,8 @@ pub fn weight_keys(keys: &Keys, args: &Args) -> Vec<Vec<u8>> {
     let Ok(options) = SortOptions::parse(args, true) else { return Vec::new() };
     let Some(by) = options.by.filter(|_| !options.is_unsorted) else { return Vec::new() };
     let source = keys.visible(&keys.key(args.at(1)));
-    let elements = source.and_then(|entry| elements_of(entry.value()));
+    let mut text = Vec::new();
+    let elements = source.and_then(|entry| copy_elements(entry.value(), None, &mut text).ok());
     named_keys(&[by], &elements.unwrap_or_default())
 }
 
@@ -298,10 +299,12 @@ fn sorted<'t>(
         let len = if is_range { options.range(len).len() } else { len };
         cost::check_elements(len * options.gets.len().max(1), cost::EDIT, element_bytes)?;
     }
-    if options.is_unsorted && matches!(value.value_type(), Type::List | Type::SortedSet) {
-        return Ok(copied(&unsorted(value, options), text));
+    let is_range =
+        options.is_unsorted && matches!(value.value_type(), Type::List | Type::SortedSet);
+    let mut elements = copy_elements(value, is_range.then_some(options), text)?;
+    if is_range {
+        return Ok(elements);
     }
-    let mut elements = copied(&elements_of(value).ok_or(Error::WRONG_TYPE)?, text);
     // A set's iteration order is not deterministic, so sort it anyway if the result is stored or
     // goes to a script.
     let is_set_ordered = options.is_unsorted && (options.store.is_some() || is_script);
@@ -321,75 +324,56 @@ fn sorted<'t>(
     Ok(elements)
 }
 
-/// Runs SORT with `BY nosort` on a list or sorted set: returns the elements in the LIMIT range in
-/// their stored order, or in reverse order for DESC.
-fn unsorted<'v>(value: Value<'v>, options: &SortOptions) -> Vec<Element<'v>> {
-    let mut elements = Vec::new();
-    match value.value_type() {
-        Type::List => {
-            let list = ListRef::of(value);
-            let range = options.range(list.len());
-            let (start, count) = (range.start, range.len());
-            if options.descending && count > 0 {
-                elements.extend(list.iter_back_from(list.len() - 1 - start).take(count));
-            } else if count > 0 {
-                elements.extend(list.iter_from(start).take(count));
-            }
-        }
-        _ => {
-            let set = SortedSetView::of(value);
-            let range = options.range(set.len());
-            let ranks = if options.descending {
-                set.len() - range.end..set.len() - range.start
-            } else {
-                range
-            };
-            set.walk(ranks, options.descending, |member, _| elements.push(member));
-        }
-    }
-    elements
+/// An element whose string, if it has one, has been copied to a buffer.
+enum CopiedElement {
+    Bytes { len: usize },
+    Integer(i64),
 }
 
-/// Returns all elements of a list, set or sorted set, or `None` for other types.
-fn elements_of(value: Value<'_>) -> Option<Vec<Element<'_>>> {
-    let mut elements = Vec::new();
+/// Returns the elements of a list, set or sorted set. Their strings are copied to the empty buffer
+/// `text`, because looking up a pattern may modify the key space.
+///
+/// With the options of an `unsorted` SORT, returns only its LIMIT range, backwards for DESC.
+fn copy_elements<'t>(
+    value: Value,
+    unsorted: Option<&SortOptions>,
+    text: &'t mut Vec<u8>,
+) -> Result<Vec<Element<'t>>, Error> {
+    let is_backwards = unsorted.is_some_and(|options| options.descending);
+    let range_of = |len: usize| {
+        let range = unsorted.map_or(0..len, |options| options.range(len));
+        if is_backwards { len - range.end..len - range.start } else { range }
+    };
+    let mut copies = Vec::new();
+    let copy = |element: Element| match element {
+        Element::Bytes(bytes) => {
+            text.extend_from_slice(bytes);
+            copies.push(CopiedElement::Bytes { len: bytes.len() });
+        }
+        Element::Integer(integer) => copies.push(CopiedElement::Integer(integer)),
+    };
     match value.value_type() {
         Type::List => {
             let list = ListRef::of(value);
-            elements.reserve(list.len());
-            elements.extend(list.iter());
+            list.walk(range_of(list.len()), is_backwards, copy);
         }
-        Type::Set => {
-            let set = SetView::of(value);
-            elements.reserve(set.len());
-            set.for_each(|member| elements.push(member));
-        }
+        Type::Set => SetView::of(value).for_each(copy),
         Type::SortedSet => {
             let set = SortedSetView::of(value);
-            elements.reserve(set.len());
-            set.walk_members(0..set.len(), false, |member| elements.push(member));
+            set.walk_members(range_of(set.len()), is_backwards, copy);
         }
-        Type::String | Type::Hash | Type::Stream | Type::Extension => return None,
-    }
-    Some(elements)
-}
-
-/// Copies the strings among `elements` to the empty buffer `text`, so that the result does not
-/// borrow the key space, which looking up a pattern may modify.
-fn copied<'t>(elements: &[Element], text: &'t mut Vec<u8>) -> Vec<Element<'t>> {
-    for element in elements {
-        if let Element::Bytes(bytes) = element {
-            text.extend_from_slice(bytes);
+        Type::String | Type::Hash | Type::Stream | Type::Extension => {
+            return Err(Error::WRONG_TYPE);
         }
     }
     let mut rest = text.as_slice();
-    let copy = |element: &Element| match *element {
-        Element::Bytes(bytes) => {
-            Element::Bytes(rest.split_off(..bytes.len()).expect("every string was copied"))
+    let borrow = |copy| match copy {
+        CopiedElement::Bytes { len } => {
+            Element::Bytes(rest.split_off(..len).expect("every string was copied"))
         }
-        Element::Integer(integer) => Element::Integer(integer),
+        CopiedElement::Integer(integer) => Element::Integer(integer),
     };
-    elements.iter().map(copy).collect()
+    Ok(copies.into_iter().map(borrow).collect())
 }
 
 /// Sorts `elements` by the strings that `by` yields for them. A missing string sorts first, and

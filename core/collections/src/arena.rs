@@ -9,7 +9,7 @@
 //! single-threaded form of log-structured memory (Rumble, Kejriwal and Ousterhout, FAST '14).
 //!
 //! **Limit.** A record ID has 32 bits: a page number and an offset in units of four bytes. This
-//! limits an arena to 16 GiB of records. Payloads over 4 KiB do not count towards the limit: each
+//! limits an arena to 16 GiB of records. Payloads over 1 KiB do not count towards the limit: each
 //! is a separate allocation (an *external* payload) that the page refers to.
 //!
 //! **Clones** share all pages and external payloads with the original, copy-on-write. Cloning costs
@@ -306,8 +306,9 @@ impl Arena {
     #[cold]
     fn make_room(&mut self, size: usize) {
         // Size pages by the current contents: a page starts at, and grows by, an eighth of the live
-        // bytes.
-        let ahead = self.live / 8;
+        // bytes. Beside long records, that would be most of the overhead.
+        const LONG_RECORD_BYTES: usize = 256;
+        let ahead = self.live / if size > LONG_RECORD_BYTES { 16 } else { 8 };
         match self.pages.get_mut(self.head) {
             Some(page) if page.len() + size <= PAGE_RECORDS_BYTES => {
                 self.allocated -= page.allocated_bytes();
@@ -429,7 +430,7 @@ mod tests {
     }
 
     fn length() -> impl Strategy<Value = usize> {
-        prop_oneof![20 => 0..70usize, 4 => 0..600usize, 1 => 4_000..5_000usize]
+        prop_oneof![20 => 0..70usize, 4 => 0..600usize, 1 => 900..1_200usize]
     }
 
     fn step() -> impl Strategy<Value = Step> {

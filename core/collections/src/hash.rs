@@ -1,7 +1,7 @@
 //! The encoding for hashes that are not listpacks, with optional per-field expiry.
 //!
 //! A hash of a few fields with long values or expiry times is one allocation. A table would add 500
-//! to 900 bytes to it. It becomes a table, for good, when it outgrows that form.
+//! to 900 bytes to it. It becomes a table when it outgrows that form.
 //!
 //! Deliberately absent: small hashes, which are listpacks, and the conversion to this encoding
 //! (`ringfort_store::values::hash`).
@@ -176,15 +176,12 @@ impl Hash {
         self.make_table(hasher).set(hasher, hash, name, value, expiry)
     }
 
-    /// Like [`Self::set`] without an expiry time, for a hash that is about to get one. It stays flat
-    /// with more fields.
-    pub fn set_before_expiry(&mut self, hasher: &Hasher, name: &[u8], value: &[u8]) {
-        if let Form::Flat(flat) = &mut self.0
-            && flat.push(name, value)
-        {
-            return;
+    /// Makes a hash flat that has expiry times, or is about to get one, if it is small enough.
+    /// Building it flat would take quadratic time.
+    pub fn flatten(&mut self) {
+        if let Some(flat) = self.table().and_then(FlatFields::of_table) {
+            self.0 = Form::Flat(flat);
         }
-        self.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
     }
 
     /// Sets or clears a field's expiry time. Returns `false` if the field does not exist.
@@ -357,6 +354,7 @@ mod tests {
         /// count.
         TakeDue(i64, usize),
         Clone,
+        Flatten,
     }
 
     /// Returns steps on up to `count` of `names` fields.
@@ -376,6 +374,7 @@ mod tests {
             2 => (from, count).prop_map(|(from, count)| Step::Remove(from, count)),
             1 => (0..1000i64, 0..300usize).prop_map(|(time, max)| Step::TakeDue(time, max)),
             1 => Just(Step::Clone),
+            1 => Just(Step::Flatten),
         ]
     }
 
@@ -432,6 +431,7 @@ mod tests {
                 }
             }
             Step::Clone => *hash = hash.clone(),
+            Step::Flatten => hash.flatten(),
         }
     }
 
@@ -475,7 +475,7 @@ mod tests {
         fn is_send<T: Send>(_: &T) {}
         let (hasher, mut hash) = (hasher(), Hash::new());
         is_send(&hash);
-        assert_eq!(hash.memory_bytes(), COUNTS_BYTES + 1);
+        assert_eq!(hash.memory_bytes(), COUNTS_BYTES + 2);
         for number in 0..20_000 {
             let name = name(number);
             let expiry = FieldExpiry::At(number.into());

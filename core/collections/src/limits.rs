@@ -13,6 +13,8 @@ pub struct Limits {
     /// `list-max-listpack-size`: a maximum number of elements if positive, or -1 to -5 for a
     /// maximum size of 4 to 64 KiB.
     pub list_max_listpack_size: i32,
+    /// The nodes at each end of a list that stay uncompressed, or 0 for all.
+    pub list_compress_depth: u32,
     pub hash_max_listpack_entries: usize,
     /// The maximum length of a field name or value in a packed hash, in bytes.
     pub hash_max_listpack_value: usize,
@@ -76,6 +78,7 @@ impl Default for Limits {
     fn default() -> Self {
         Limits {
             list_max_listpack_size: -2,
+            list_compress_depth: 0,
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
             set_max_intset_entries: 512,

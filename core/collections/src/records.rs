@@ -58,7 +58,7 @@ impl<L: Layout> Records<L> {
     }
 
     /// Whether another record of any length fits. A collection is limited to about 16 GiB of
-    /// records, not counting those over 4 KiB. Beyond that an insert panics, which aborts the node.
+    /// records, not counting those over 1 KiB. Beyond that an insert panics, which aborts the node.
     ///
     /// Loaders check this before each element. Commands instead compare [`Self::arena_bytes`] with
     /// a slightly lower limit before they start: see [`Growth`](super::Growth).

@@ -9,7 +9,7 @@ use std::fmt;
 
 use super::records::{Member, Records, RecordsSnapshot};
 use crate::defrag::{Defragment, Mover};
-use crate::flat::{FlatRecords, RECORDS_MAX};
+use crate::flat::{BYTES_MAX, FlatRecords, RECORDS_MAX};
 use crate::key::{Hasher, same_bytes};
 
 #[derive(Clone)]
@@ -97,7 +97,7 @@ impl Set {
         }
         match &mut self.0 {
             Form::Flat(flat) => {
-                if flat.len() == RECORDS_MAX || !flat.put(None, [member, &[], &[]]) {
+                if flat.len() == RECORDS_MAX || !flat.put(None, [member, &[], &[]], BYTES_MAX) {
                     self.0 = Form::Table(table_of(flat.iter().chain([member]), hasher));
                 }
             }
@@ -220,7 +220,8 @@ mod tests {
             steps in prop::collection::vec((0..24_u8, prop::bool::weighted(0.7)), 0..80),
         ) {
             let hasher = Hasher::new([1, 2, 3, 4]);
-            let (mut set, mut model) = (Set::new(), BTreeSet::new());
+            let mut set = Set::new();
+            let mut model = BTreeSet::new();
             for (number, adds) in steps {
                 let member = vec![number; bytes + usize::from(number % 3)];
                 let hash = hasher.hash(&member);

@@ -22,7 +22,7 @@ use crate::defrag::Mover;
 /// The maximum number of children of an inner node of the copy-on-write B+tree.
 const CHILDREN_MAX: usize = 128;
 
-/// The minimum capacity of a B+tree node, in key-value pairs or children.
+/// The capacity below which a B+tree node does not shrink, in key-value pairs or children.
 const ROOM_MIN: usize = 4;
 
 #[derive(Clone, Debug)]
@@ -415,7 +415,7 @@ fn place<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Ve
 fn grow_if_full<T>(items: &mut Vec<T>, len_max: usize) {
     let room = items.capacity();
     if items.len() == room {
-        items.reserve_exact((2 * room).clamp(ROOM_MIN, len_max) - room);
+        items.reserve_exact((2 * room).clamp(1, len_max) - room);
     }
 }
 
@@ -535,7 +535,7 @@ impl<K, V, const N: usize> Default for Node<K, V, N> {
     }
 }
 
-impl<K, V, const N: usize> SortedChunks<K, V, N> {
+impl<K: Copy, V: Clone, const N: usize> SortedChunks<K, V, N> {
     /// Defragments the B+tree's nodes, and calls `f` to defragment the allocations that each value
     /// owns. Skips nodes that a clone shares.
     pub fn defragment(&mut self, mover: &mut Mover, f: &mut impl FnMut(&mut Mover, &mut V)) {

@@ -136,9 +136,7 @@ fn mix_value(digest: &mut Digest, entry: &EntryRef) {
 
 /// Mixes a list's elements into the digest, in order.
 fn mix_list(digest: &mut Digest, value: Value) {
-    for element in ListRef::of(value).iter() {
-        element.with_bytes(|text| mix(digest, text));
-    }
+    ListRef::of(value).for_each(|element| element.with_bytes(|text| mix(digest, text)));
 }
 
 /// XORs the hashes of a set's members into the digest, so their order does not matter.

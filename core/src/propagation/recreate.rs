@@ -99,7 +99,7 @@ fn each_addition<'v>(
         }
     };
     match value.value_type() {
-        Type::List => ListRef::of(*value).iter().for_each(|element| add(text(element), None)),
+        Type::List => ListRef::of(*value).for_each(|element| add(element.to_vec().into(), None)),
         Type::Set => SetView::of(*value).for_each(|member| add(text(member), None)),
         Type::SortedSet => {
             let view = SortedSetView::of(*value);

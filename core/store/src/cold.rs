@@ -15,7 +15,7 @@ pub(crate) use self::form::{EXTENDED_STREAM_TAG, type_name_of_tag, type_of_tag, 
 use crate::database::Database;
 use crate::entry::{EntryRef, OwnedEntry};
 use crate::rdb::{AccessHint, DecodeContext, Format};
-use crate::{Fingerprint, Key, expiry_index};
+use crate::{Fingerprint, Key, field_expiries};
 
 /// The sizes in memory of the values that may move to the tier.
 pub type ValueSizes = std::ops::RangeInclusive<usize>;
@@ -54,10 +54,9 @@ impl Database {
         (sizes.contains(&bytes) && !self.is_document(entry)).then_some(bytes)
     }
 
-    /// Returns the memory of `entry` together with its items in the index of field expiry times.
+    /// Returns the memory of `entry` together with its item in the index of field expiry times.
     pub fn indexed_bytes(entry: EntryRef) -> usize {
-        let index_bytes = expiry_index::OVERHEAD_BYTES + entry.key().len();
-        entry.memory_bytes() + entry.next_field_expiry().map_or(0, |_| index_bytes)
+        entry.memory_bytes() + entry.next_field_expiry().map_or(0, |_| field_expiries::ITEM_BYTES)
     }
 
     /// Whether a search index may cover `entry`.

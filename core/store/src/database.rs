@@ -22,7 +22,7 @@ use super::locks::{LockSet, StripeLocks};
 use super::point_read::Copies;
 use super::stripe_access::{OwnedStripes, SharedDatabase, StripeAccess};
 use super::stripe_data::{StripeContext, StripeData};
-use super::stripe_tables::ExpiryIndexes;
+use super::stripe_tables::StripeTables;
 use super::table::{TableLocation, part_with};
 use crate::Fingerprint;
 use crate::Hasher;
@@ -663,35 +663,37 @@ impl Database {
 
     /// Returns the key of a hash in memory with a field that expired before `now`, if any.
     pub fn field_due(&self, now: i64) -> Option<&[u8]> {
-        let mut indexes = self.own_indexes(|counters| counters.field_expiries.get());
-        indexes.find_map(|keys| keys.field_expiries.due(now))
+        self.fields_due(now, false).next().map(|entry| entry.key())
     }
 
     /// Returns a key that expired before `now` and that this replica must delete itself, if any.
     pub fn own_expiry_due(&self, now: i64) -> Option<&[u8]> {
-        let mut indexes = self.own_indexes(|counters| counters.own_expiries.get());
-        indexes.find_map(|keys| keys.own_expiries.due(now))
+        let mut stripes = self.own_stripes_with(|counters| counters.own_expiries.get());
+        stripes.find_map(|stripe| stripe.due_keys.as_ref()?.own_expiries.due(now))
     }
 
     /// Returns the cold hashes with a field that expired before `now`.
     pub fn cold_fields_due(&self, now: i64) -> impl Iterator<Item = EntryRef<'_>> {
-        let indexes = self.own_indexes(|counters| counters.field_expiries.get());
-        let names = indexes.flat_map(move |keys| keys.field_expiries.cold_due(now));
-        names.filter_map(|name| self.get(&self.hasher().key(name)))
+        self.fields_due(now, true)
     }
 
-    /// Locks the free stripes of this worker whose `count` is not zero, and returns their indexes.
-    fn own_indexes(
+    fn fields_due(&self, now: i64, is_cold: bool) -> impl Iterator<Item = EntryRef<'_>> {
+        let stripes = self.own_stripes_with(|counters| counters.field_expiries.get());
+        stripes.flat_map(move |stripe| stripe.fields_due(self.hasher(), now, is_cold))
+    }
+
+    /// Locks the free stripes of this worker whose `count` is not zero, and returns their tables.
+    fn own_stripes_with(
         &self,
         count: impl Fn(&StripeCounters) -> usize,
-    ) -> impl Iterator<Item = &ExpiryIndexes> {
+    ) -> impl Iterator<Item = &StripeTables> {
         let stripes = &self.stripes;
         let may_have = move |stripe: &usize| {
             stripes.counters(*stripe).is_some_and(|counters| count(counters) > 0)
                 && stripes.lock_set().try_lock_in_background(*stripe)
         };
         let candidates = stripes.own_used().filter(may_have);
-        candidates.filter_map(|stripe| stripes.get(stripe)?.stripe.due_keys.as_deref())
+        candidates.filter_map(|stripe| Some(&stripes.get(stripe)?.stripe))
     }
 
     /// Returns a uniformly random entry of this worker's own stripes. `random` must be uniform over

@@ -35,7 +35,9 @@ impl Database {
         // Here the cursor's slot is an index into the stripe's tables. A compact stripe has only
         // one.
         let (data, _) = self.stripes.get_or_create(stripe);
-        if let Some(due) = &mut data.stripe.due_keys {
+        if at == Cursor::at_slot(stripe * STRIPE_SLOTS)
+            && let Some(due) = &mut data.stripe.due_keys
+        {
             due.field_expiries.defragment();
         }
         let Some(table) = data.stripe.tables.get_mut(slot.place_in_stripe()) else {
@@ -59,11 +61,22 @@ impl Database {
         if !self.stripes.try_lock(key.slot.stripe()) {
             return;
         }
-        if let Some((data, _)) = self.stripes.get_mut(key.slot.stripe())
-            && let Some(place) = data.place_of(key)
-        {
-            let number = data.stripe.table_number(key.slot);
-            data.stripe.tables[number].update(place, |entry| entry.defragment(mover));
+        let is_document = self.get(key).is_some_and(|entry| self.is_document(entry));
+        let Some((data, counters)) = self.stripes.get_mut(key.slot.stripe()) else { return };
+        let Some(place) = data.place_of(key) else { return };
+        let is_copied = is_document && data.capture.is_none();
+        let number = data.stripe.table_number(key.slot);
+        let table = &mut data.stripe.tables[number];
+        if !is_copied {
+            return table.update(place, |entry| entry.defragment(mover));
+        }
+        // An index shares the value. The copy of a part may have less spare capacity.
+        let bytes_before = table.entry(place).memory_bytes();
+        let has_copied =
+            mover.copying_shared(|mover| table.update(place, |entry| entry.defragment(mover)));
+        counters.entry_bytes.change(bytes_before, table.entry(place).memory_bytes());
+        if has_copied {
+            self.record_move(key);
         }
     }
 }

@@ -33,11 +33,11 @@ mod defrag;
 mod detached;
 mod entry;
 pub mod epoch;
-mod expiry_index;
 mod expiry_queue;
 #[cfg(test)]
 mod expiry_tests;
 pub mod extension;
+mod field_expiries;
 pub mod garbage;
 mod journal;
 mod large_string;
@@ -45,6 +45,7 @@ mod layout;
 pub mod lock_queue;
 mod locks;
 pub mod number_set;
+mod own_expiries;
 mod point_read;
 mod position;
 pub mod random;
@@ -71,7 +72,6 @@ pub use counters::{
 pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
 pub use detached::DetachedTables;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};
-pub use expiry_index::ExpiryIndex;
 pub use garbage::DropSome;
 pub use journal::KeyJournal;
 pub use layout::ACCESS_MAX;

@@ -4,13 +4,13 @@
 //! has `&mut` access holds the stripe's lock ([`super::locks`]). The stripe's counters are stored
 //! separately, so that all workers can read them ([`super::counters`]).
 
-use ringfort_resp::slot::{STRIPE_SLOTS, Slot};
+use ringfort_resp::slot::{STRIPE_SLOTS, Slot, slot_of};
 
 use super::capture::Capture;
 use super::counters::StripeCounters;
 use super::entry::{EntryRef, OwnedEntry};
-use super::expiry_index::Deadline;
 use super::expiry_queue::{self, ExpiryStep};
+use super::field_expiries::KeyId;
 use super::stripe_tables::StripeTables;
 use super::table::TableLocation;
 #[cfg(any(test, feature = "testing"))]
@@ -135,8 +135,9 @@ impl StripeData {
             let next_field_now = entry.get().field_deadline();
             if next_field != next_field_now {
                 let due = due_keys.get_or_insert_default();
+                let id = KeyId::new(hasher.hash(entry.get().key()), slot);
                 due.change(counters, |due| {
-                    due.field_expiries.set(entry.get().key(), next_field_now)
+                    due.field_expiries.change(id, next_field, next_field_now)
                 });
             }
             let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
@@ -177,7 +178,7 @@ impl StripeData {
         counters.entry_bytes.change(0, entry.get().memory_bytes());
         counters.extended_streams.change(0, entry.get().is_extended_stream().into());
         if let Some(next) = entry.get().field_deadline() {
-            stripe.set_field_expiry(counters, key.bytes, Some(next));
+            stripe.add_field_expiry(counters, KeyId::new(key.hash, key.slot), next);
         }
         if let Some(at) = entry.get().expire_at() {
             self.may_expire = true;
@@ -207,7 +208,7 @@ impl StripeData {
         let positions = self.stripe.positions(context.hasher);
         let entry =
             self.stripe.change(context.counters, number, |table| table.remove(place, positions));
-        self.note_removed(context.counters, entry.get());
+        self.note_removed(context, entry.get());
         self.shrink(context);
         Some(entry)
     }
@@ -216,7 +217,11 @@ impl StripeData {
     /// snapshot that still needs it, subtracts its bytes, and removes its key from the expiry
     /// indexes.
     #[inline]
-    fn note_removed(&mut self, counters: &StripeCounters, entry: EntryRef<'_>) {
+    fn note_removed(
+        &mut self,
+        StripeContext { hasher, counters }: StripeContext<'_>,
+        entry: EntryRef<'_>,
+    ) {
         if let Some(capture) = &mut self.capture
             && entry.phase() != self.phase
         {
@@ -229,7 +234,10 @@ impl StripeData {
         counters.extended_streams.change(entry.is_extended_stream().into(), 0);
         if let Some(due) = &mut self.stripe.due_keys {
             due.change(counters, |due| {
-                due.field_expiries.set(entry.key(), None);
+                if let deadline @ Some(_) = entry.field_deadline() {
+                    let id = KeyId::new(hasher.hash(entry.key()), slot_of(entry.key()));
+                    due.field_expiries.change(id, deadline, None);
+                }
                 due.own_expiries.set(entry.key(), None);
             });
         }
@@ -289,8 +297,8 @@ impl StripeData {
         }
         counters.entry_bytes.change(0, moved_bytes);
         counters.extended_streams.change(0, moved_streams);
-        for (key, next) in other.stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
-            self.stripe.set_field_expiry(counters, key, Some(next));
+        for (id, next) in other.stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
+            self.stripe.add_field_expiry(counters, id, next);
         }
     }
 
@@ -325,9 +333,8 @@ impl StripeData {
         let expire_at =
             if is_own { self.find(key).and_then(|(_, entry)| entry.expire_at()) } else { None };
         if expire_at.is_some() || self.stripe.due_keys.is_some() {
-            let deadline = expire_at.map(|at| Deadline { at, is_cold: false });
             let due = self.stripe.due_keys.get_or_insert_default();
-            due.change(counters, |due| due.own_expiries.set(key.bytes, deadline));
+            due.change(counters, |due| due.own_expiries.set(key.bytes, expire_at));
         }
     }
 
@@ -338,7 +345,7 @@ impl StripeData {
         let StripeContext { hasher, counters } = context;
         let is_done = expiry_queue::expire(&mut self.stripe, hasher, counters, step);
         for entry in &step.removed {
-            self.note_removed(counters, entry.get());
+            self.note_removed(context, entry.get());
         }
         self.may_expire = counters.expiring.get() > 0;
         self.shrink(context);
@@ -369,7 +376,8 @@ impl StripeData {
                 assert!(entry.expire_at().is_none_or(|at| at >= counters.next_expiry()));
                 entry_bytes += entry.memory_bytes();
                 extended_streams += usize::from(entry.is_extended_stream());
-                deadlines.extend(entry.field_deadline().map(|next| (entry.key(), next)));
+                let id = KeyId::new(hasher.hash(entry.key()), slot_of(entry.key()));
+                deadlines.extend(entry.field_deadline().map(|next| (id, next)));
             });
         }
         assert_eq!(entry_bytes, counters.entry_bytes.get());

@@ -16,8 +16,9 @@ use ringfort_resp::slot::{STRIPE_SLOTS, Slot, slot_of};
 
 use super::counters::StripeCounters;
 use super::entry::EntryRef;
-use super::expiry_index::{Deadline, ExpiryIndex};
 use super::expiry_queue::ExpiryQueue;
+use super::field_expiries::{Deadline, FieldExpiries, KeyId};
+use super::own_expiries::OwnExpiries;
 use super::table::{SlotTable, part_with};
 use crate::Hasher;
 use crate::Key;
@@ -51,11 +52,11 @@ pub(super) struct StripeTables {
 }
 
 /// A stripe's two indexes of keys by expiry time: the hashes that have fields with a TTL, and the
-/// keys that a writable replica must expire itself. See [`super::expiry_index`].
+/// keys that a writable replica must expire itself.
 #[derive(Default)]
 pub(super) struct ExpiryIndexes {
-    pub(super) field_expiries: ExpiryIndex,
-    pub(super) own_expiries: ExpiryIndex,
+    pub(super) field_expiries: FieldExpiries,
+    pub(super) own_expiries: OwnExpiries,
 }
 
 impl ExpiryIndexes {
@@ -202,17 +203,35 @@ impl StripeTables {
         self.expiry_queue.as_ref().map_or(0, |queue| queue.memory_bytes())
     }
 
-    /// Records in a stripe's expiry index when the next field of the hash at `key` expires. `None`
-    /// removes the hash from the index.
-    pub(super) fn set_field_expiry(
+    /// Adds a hash to the index of field expiry times.
+    pub(super) fn add_field_expiry(
         &mut self,
         counters: &StripeCounters,
-        key: &[u8],
-        next: Option<Deadline>,
+        id: KeyId,
+        next: Deadline,
     ) {
-        self.due_keys
-            .get_or_insert_default()
-            .change(counters, |due| due.field_expiries.set(key, next));
+        let due = self.due_keys.get_or_insert_default();
+        due.change(counters, |due| due.field_expiries.change(id, None, Some(next)));
+    }
+
+    /// Returns the hot or the cold hashes with a field that expired before `now`, the earliest first.
+    pub(super) fn fields_due<'a>(
+        &'a self,
+        hasher: &'a Hasher,
+        now: i64,
+        is_cold: bool,
+    ) -> impl Iterator<Item = EntryRef<'a>> {
+        let ids = self.due_keys.iter().flat_map(move |due| due.field_expiries.due(now, is_cold));
+        ids.filter_map(|id| self.entry_with_id(hasher, id))
+    }
+
+    fn entry_with_id(&self, hasher: &Hasher, id: KeyId) -> Option<EntryRef<'_>> {
+        let (table, position) = match self.is_per_slot() {
+            true => (&self.tables[id.place_in_stripe()], id.position()),
+            false => (self.tables.first()?, compact_position(id.place_in_stripe(), id.position())),
+        };
+        let place = table.find_by(position, |entry| id.has_hash(hasher.hash(entry.key())))?;
+        Some(table.entry(place))
     }
 
     /// Visits the entries of a range of slots, given as indexes within the stripe, until `visited`

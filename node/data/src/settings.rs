@@ -235,6 +235,7 @@ fn collection_limits(config: &Config) -> ringfort_collections::Limits {
     ringfort_collections::Limits {
         collection_bytes_max: ringfort_collections::Limits::default().collection_bytes_max,
         list_max_listpack_size: encoding.list_max_listpack_size,
+        list_compress_depth: encoding.list_compress_depth as u32,
         hash_max_listpack_entries: encoding.hash_max_listpack_entries as usize,
         hash_max_listpack_value: encoding.hash_max_listpack_value_bytes as usize,
         set_max_intset_entries: encoding.set_max_intset_entries as usize,

@@ -5,9 +5,10 @@ use crate::common::replication::{Server, assert_same_data, replica_of};
 use crate::common::{Client, Node, Reply};
 
 /// A command that adds an element, the number and size of the elements, and the encoding.
-const SHAPES: [(&str, usize, usize, &str); 6] = [
+const SHAPES: [(&str, usize, usize, &str); 7] = [
     ("HSETEX KEY EX 9000 FIELDS 1 NUMBER ELEMENT", 1, 20, "hashtable"),
     ("HSETEX KEY EX 9000 FIELDS 1 NUMBER ELEMENT", 50, 20, "hashtable"),
+    ("HSETEX KEY EX 9000 FIELDS 1 NUMBER ELEMENT", 500, 60, "hashtable"),
     ("SADD KEY ELEMENT", 3, 80, "hashtable"),
     ("SADD KEY ELEMENT", 16, 400, "hashtable"),
     ("ZADD KEY NUMBER ELEMENT", 3, 80, "skiplist"),

@@ -2,7 +2,6 @@
 //! LINSERT, LTRIM and LREM.
 
 use ringfort_core::keyspace::notify::EventClasses;
-use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
@@ -31,7 +30,10 @@ pub fn lindex(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.null();
         return Ok(());
     };
-    cx.reply.or_null(ListRef::of(value).get(number::integer(args.at(2))?), Reply::element);
+    let index = number::integer(args.at(2))?;
+    if ListRef::of(value).with_element(index, |element| cx.reply.element(element)).is_none() {
+        cx.reply.null();
+    }
     Ok(())
 }
 
@@ -47,9 +49,7 @@ pub fn lrange(cx: &mut Cx, args: &Args) -> CommandResult {
     let range = index_range(start, stop, list.len());
     cost::check_elements(range.len(), cost::READ, list.element_bytes())?;
     cx.reply.array(range.len());
-    for element in list.iter_from(range.start).take(range.len()) {
-        cx.reply.element(element);
-    }
+    list.walk(range, false, |element| cx.reply.element(element));
     Ok(())
 }
 

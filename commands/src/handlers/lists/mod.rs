@@ -25,7 +25,7 @@ use ringfort_store::values::list::{End, Limit};
 
 #[inline]
 pub(super) fn limit(keys: &Keys) -> Limit {
-    Limit::of_setting(keys.keyspace.settings.limits.list_max_listpack_size.into())
+    Limit::of(&keys.keyspace.settings.limits)
 }
 
 /// Parses argument `index` as LEFT or RIGHT.

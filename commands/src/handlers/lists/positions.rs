@@ -1,6 +1,5 @@
 //! LPOS: finds the indices of an element in a list.
 
-use ringfort_collections::listpack::Needle;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
@@ -65,17 +64,17 @@ impl LposOptions {
     /// Returns the indices of the list elements equal to `text`, as LPOS's RANK, COUNT and MAXLEN
     /// select them.
     fn find(&self, list: ListRef, text: &[u8]) -> Vec<usize> {
-        let len = list.len();
-        let needle = Needle::new(text);
-        let elements =
-            if self.is_backwards { list.iter_back_from(len - 1) } else { list.iter_from(0) };
-        let matches = elements
-            .take(all(self.len_max))
-            .enumerate()
-            .filter(|(_, element)| needle.is(*element))
-            .map(|(index, _)| if self.is_backwards { len - 1 - index } else { index });
-        let skipped = usize::try_from(self.rank - 1).unwrap_or(usize::MAX);
-        matches.skip(skipped).take(self.count.map_or(1, all)).collect()
+        let wanted = self.count.map_or(1, all);
+        let mut matches = 0;
+        let mut found = Vec::new();
+        list.find(text, self.is_backwards, all(self.len_max), |index| {
+            matches += 1;
+            if matches >= self.rank {
+                found.push(index);
+            }
+            found.len() < wanted
+        });
+        found
     }
 }
 
@@ -98,9 +97,12 @@ pub(super) fn check_search(
     let near = cost::steps_max(cost::SCAN).min(NEAR_MAX);
     let len = list.len();
     if cost::exceeds(len, cost::SCAN) && wanted <= near {
-        let needle = Needle::new(text);
-        let elements = if is_backwards { list.iter_back_from(len - 1) } else { list.iter_from(0) };
-        if elements.take(near).filter(|it| needle.is(*it)).nth(wanted - 1).is_some() {
+        let mut missing = wanted;
+        list.find(text, is_backwards, near, |_| {
+            missing -= 1;
+            missing > 0
+        });
+        if missing == 0 {
             return Ok(());
         }
     }

@@ -12,8 +12,8 @@ pub(super) const PAGE_BYTES: usize = 1 << 16;
 pub(super) const UNIT_BYTES: usize = 4;
 
 /// The longest record payload stored inside an arena page, in bytes. Longer ones are *external*:
-/// each has its own allocation.
-pub(super) const PAYLOAD_MAX: usize = 4 << 10;
+/// each has its own allocation, whose overhead is less than their share of a page's spare capacity.
+pub(super) const PAYLOAD_MAX: usize = 1 << 10;
 
 /// The size of an arena record that only refers to a long payload stored outside the page.
 pub(super) const EXTERNAL_RECORD_BYTES: usize = 8;

@@ -1,15 +1,19 @@
 //! The form of a hash with few fields: their records in one allocation.
 
+use super::table::FieldTable;
 use super::{FieldExpiry, FieldRef};
 use crate::cow::SharedSlice;
 use crate::defrag::Mover;
-use crate::flat::{FlatRecords, Place, RECORDS_MAX};
+use crate::flat::{BYTES_MAX, FlatRecords, Place, RECORDS_MAX};
 use crate::key::same_bytes;
 use crate::records::{Field, Layout};
 
 /// An index of expiry times adds so much that a hash with any stays flat for longer, like Redis's
 /// listpack.
-pub(super) const EXPIRING_FIELDS_MAX: usize = 128;
+const EXPIRING_FIELDS_MAX: usize = 512;
+
+/// Such a hash may also have this many bytes per field, even beyond [`BYTES_MAX`].
+const EXPIRING_FIELD_BYTES: usize = 96;
 
 /// Stands for no expiry time. A field with this time needs a table.
 const NEVER: i64 = i64::MAX;
@@ -28,11 +32,15 @@ impl Default for FlatFields {
 }
 
 impl FlatFields {
-    /// Appends a field that may exceed the usual number. Returns `false` if it does not fit.
-    pub fn push(&mut self, name: &[u8], value: &[u8]) -> bool {
-        self.len() < EXPIRING_FIELDS_MAX
-            && self.find(name).is_none()
-            && self.records.put(None, Field::parts(name, value, None).slices())
+    /// Returns the flat form of `table`, if it is small enough for a hash with expiry times.
+    pub fn of_table(table: &FieldTable) -> Option<FlatFields> {
+        let len = table.len();
+        let bytes = || FlatRecords::bytes_for(len, table.records().map(<[u8]>::len).sum());
+        let fits = len <= EXPIRING_FIELDS_MAX
+            && bytes() <= expiring_bytes_max(len)
+            && table.iter().all(|field| field.expire_at != Some(NEVER));
+        let next_expiry = table.next_expiry().unwrap_or(NEVER);
+        fits.then(|| FlatFields { records: FlatRecords::of(table.records()), next_expiry })
     }
 
     #[inline]
@@ -92,7 +100,17 @@ impl FlatFields {
 
     /// Returns whether the field is new, or `None`, without a change, if it does not fit.
     pub fn set(&mut self, name: &[u8], value: &[u8], expiry: FieldExpiry) -> Option<bool> {
-        let place = self.find(name);
+        self.put(self.find(name), name, value, expiry)
+    }
+
+    /// Like [`Self::set`], for a field that has been looked up.
+    fn put(
+        &mut self,
+        place: Option<Place>,
+        name: &[u8],
+        value: &[u8],
+        expiry: FieldExpiry,
+    ) -> Option<bool> {
         let is_new = place.is_none();
         let before = place.as_ref().and_then(|place| Field::expire_at(self.records.get(place)));
         let after = expiry.applied_to(before);
@@ -101,6 +119,7 @@ impl FlatFields {
         if is_new && self.len() >= len_max || after == Some(NEVER) {
             return None;
         }
+        let bytes_max = if expires { expiring_bytes_max(self.len()) } else { BYTES_MAX };
         let parts = Field::parts(name, value, after);
         let [head, ..] = parts.slices();
         match place {
@@ -112,7 +131,7 @@ impl FlatFields {
                 rest[..name.len()].copy_from_slice(name);
                 rest[name.len()..].copy_from_slice(value);
             }
-            place => self.records.put(place, parts.slices()).then_some(())?,
+            place => self.records.put(place, parts.slices(), bytes_max).then_some(())?,
         }
         self.note_expiry(before, after);
         Some(is_new)
@@ -130,7 +149,8 @@ impl FlatFields {
             }
             _ => {
                 let value = self.records.share(Field::value(record));
-                self.set(name, &value, expire_at.map_or(FieldExpiry::Clear, FieldExpiry::At))?;
+                let expiry = expire_at.map_or(FieldExpiry::Clear, FieldExpiry::At);
+                self.put(Some(place), name, &value, expiry)?;
             }
         }
         Some(true)
@@ -168,4 +188,8 @@ impl FlatFields {
     pub fn defragment(&mut self, mover: &mut Mover) {
         self.records.defragment(mover);
     }
+}
+
+fn expiring_bytes_max(len: usize) -> usize {
+    BYTES_MAX.max(len * EXPIRING_FIELD_BYTES)
 }

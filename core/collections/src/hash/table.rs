@@ -149,7 +149,11 @@ impl FieldTable {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = FieldRef<'_>> {
-        self.fields.iter().map(|(_, record)| FieldRef::of(record))
+        self.records().map(FieldRef::of)
+    }
+
+    pub fn records(&self) -> impl Iterator<Item = &[u8]> {
+        self.fields.iter().map(|(_, record)| record)
     }
 
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(FieldRef<'_>)) -> u64 {

@@ -6,7 +6,7 @@ use crate::listpack::Element;
 
 /// A new node at either end of a large list preallocates at most the list's allocated bytes divided
 /// by this.
-const AHEAD_DIVISOR: usize = 8;
+const AHEAD_DIVISOR: usize = 32;
 
 impl List {
     #[inline]
@@ -22,6 +22,7 @@ impl List {
                 self.edit(chunk, self.chunks[chunk].nodes.len() - 1, Node::shrink_capacity);
             }
             self.push_node_back(node);
+            self.compress_near_ends(limit);
         }
     }
 
@@ -36,13 +37,14 @@ impl List {
                 self.edit(0, 0, Node::shrink_capacity);
             }
             self.push_node_front(node);
+            self.compress_near_ends(limit);
         }
     }
 
     /// The bytes to preallocate for a new node at an end of a large list: the size of the `full`
     /// node next to it (0 if there is none), capped at a fraction of the list's memory.
     fn preallocation_bytes(&self, full: Option<&Node>) -> usize {
-        full.map_or(0, Node::bytes).min(self.allocated / AHEAD_DIVISOR)
+        full.and_then(Node::listpack_bytes).unwrap_or(0).min(self.allocated / AHEAD_DIVISOR)
     }
 
     /// Replaces the list element at `index`, keeping the list's nodes within the size `limit`.
@@ -50,19 +52,24 @@ impl List {
     /// Panics if `index` is out of range.
     pub fn set(&mut self, index: usize, element: Element, limit: Limit) {
         let place = self.seek(index).expect("list index is in range");
+        if self.saved_bytes > 0 {
+            self.edit(place.chunk, place.node, Node::expand);
+        }
         let fits = match &self.chunks[place.chunk].nodes[place.node] {
             Node::Packed(node) => {
                 let old = node.view().at(node.seek(place.index)).stored_bytes();
                 limit.admits(node.view().bytes().len() - old + element.stored_bytes(), 1)
             }
-            Node::Plain(_) => false,
+            _ => false,
         };
         if fits {
             self.edit(place.chunk, place.node, |node| {
                 node.packed_mut().set(place.index, element, limit);
             });
+            self.compress_around(index, limit);
         } else {
             self.remove_some(place, 1);
+            self.expand_ends();
             self.insert(index, element, limit);
         }
     }
@@ -78,6 +85,11 @@ impl List {
             return self.push_back(element, limit);
         }
         let place = self.seek(index).expect("list index is at most the length");
+        self.insert_at(place, element, limit);
+        self.compress_around(index, limit);
+    }
+
+    fn insert_at(&mut self, place: ElementLocation, element: Element, limit: Limit) {
         let ElementLocation { chunk, node, index } = place;
         if self.chunks[chunk].nodes[node].admits(element, limit) {
             self.edit(chunk, node, |node| node.packed_mut().insert(index, element, limit));
@@ -113,15 +125,6 @@ impl List {
         self.join_nodes(second.0, second.1, limit);
         if let Some(before) = first.1.checked_sub(1) {
             self.join_nodes(first.0, before, limit);
-        }
-    }
-
-    /// Returns the previous node of a large list, as the index of its chunk (group of nodes) and
-    /// its index there, or `None` for the first node.
-    fn node_before(&self, chunk: usize, node: usize) -> Option<(usize, usize)> {
-        match node.checked_sub(1) {
-            Some(before) => Some((chunk, before)),
-            None => Some((chunk.checked_sub(1)?, self.chunks[chunk - 1].nodes.len() - 1)),
         }
     }
 

@@ -16,28 +16,32 @@
 //! Nodes are filled as in Redis, so they can be written to an RDB unchanged. Reported memory is
 //! allocated capacity. Only the nodes that were pushed to most recently keep spare capacity.
 //!
+//! Nodes away from the ends may be compressed ([`compression`]).
+//!
 //! Deliberately absent: keys, replies, and the decision to use a single listpack instead (see
 //! [`Limit`]).
 //!
 //! Source: `src/quicklist.c` of Redis 7.2 for the node limits.
 
+mod compressed;
+mod compression;
 mod insert;
-mod iter;
 mod limit;
 mod node;
 mod remove;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 
-pub use iter::Iter;
 pub use limit::Limit;
 use node::Node;
+pub use walk::walk_listpack;
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
-use super::listpack::{Element, Listpack};
+use super::listpack::Listpack;
 use crate::defrag::{Defragment, Mover};
 
 /// The maximum number of nodes (listpacks) that a large list groups into one chunk.
@@ -58,6 +62,8 @@ pub struct List {
     len: usize,
     /// Bytes allocated for a large list's nodes and for the arrays that hold them.
     allocated: usize,
+    /// The bytes that compression saves.
+    saved_bytes: usize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,6 +104,16 @@ pub enum NodeRef<'l> {
     Plain(&'l [u8]),
 }
 
+/// A node of a large list, which may be compressed.
+#[derive(Clone, Copy)]
+pub struct StoredNode<'l>(&'l Node);
+
+impl StoredNode<'_> {
+    pub fn read<T>(self, f: impl FnOnce(NodeRef) -> T) -> T {
+        f(self.0.expanded().content())
+    }
+}
+
 impl List {
     pub fn new() -> List {
         List::default()
@@ -121,6 +137,12 @@ impl List {
             + self.chunks.len() * nodes_bytes
     }
 
+    /// The memory that the list would have without compression.
+    #[inline]
+    pub fn expanded_bytes(&self) -> usize {
+        self.memory_bytes() + self.saved_bytes
+    }
+
     /// Appends all elements of a validated listpack. Up to 64 KiB it becomes one node unchanged; a
     /// larger one is split into nodes within `limit`.
     pub fn push_listpack(&mut self, listpack: Listpack, limit: Limit) {
@@ -128,6 +150,7 @@ impl List {
             listpack.iter().for_each(|element| self.push_back(element, limit));
         } else if !listpack.is_empty() {
             self.push_node_back(Node::from_listpack(listpack.bytes()));
+            self.compress_near_ends(limit);
         }
     }
 
@@ -141,7 +164,7 @@ impl List {
     }
 
     /// Iterates over the nodes in order.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
+    pub fn nodes(&self) -> impl Iterator<Item = StoredNode<'_>> {
         self.nodes_from(NodeLocation::default()).map(|(_, node)| node)
     }
 
@@ -149,45 +172,17 @@ impl List {
     pub fn nodes_from(
         &self,
         first: NodeLocation,
-    ) -> impl Iterator<Item = (NodeLocation, NodeRef<'_>)> {
+    ) -> impl Iterator<Item = (NodeLocation, StoredNode<'_>)> {
         (first.chunk..self.chunks.len()).flat_map(move |chunk| {
             let from = if chunk == first.chunk { first.node } else { 0 };
             let nodes = self.chunks[chunk].nodes.iter().enumerate().skip(from);
-            nodes.map(move |(node, content)| {
-                let content = match content {
-                    Node::Packed(packed) => NodeRef::Packed(packed.view()),
-                    Node::Plain(text) => NodeRef::Plain(text),
-                };
-                (NodeLocation { chunk, node }, content)
-            })
+            nodes.map(move |(node, content)| (NodeLocation { chunk, node }, StoredNode(content)))
         })
     }
 
     /// The number of nodes in the list. Costs one step per chunk of up to 64 nodes.
     pub fn node_count(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.nodes.len()).sum()
-    }
-
-    /// Returns the element at `index`.
-    pub fn get(&self, index: usize) -> Option<Element<'_>> {
-        let place = self.seek(index)?;
-        Some(self.chunks[place.chunk].nodes[place.node].get(place.index))
-    }
-
-    /// Iterates over all elements in order.
-    pub fn iter(&self) -> Iter<'_> {
-        self.iter_from(0)
-    }
-
-    /// Iterates forwards from `index`. Yields nothing if `index` is out of range.
-    pub fn iter_from(&self, index: usize) -> Iter<'_> {
-        Iter::at(self, index, self.len().saturating_sub(index), false)
-    }
-
-    /// Iterates backwards from `index`. Yields nothing if `index` is out of range.
-    pub fn iter_back_from(&self, index: usize) -> Iter<'_> {
-        let left = if index < self.len() { index + 1 } else { 0 };
-        Iter::at(self, index, left, true)
     }
 
     /// Frees about `budget` nodes, in whole chunks, and returns whether any remain. After the first
@@ -214,6 +209,22 @@ impl List {
         Some(ElementLocation { chunk, node, index })
     }
 
+    /// Returns the previous node of a large list, as the index of its chunk (group of nodes) and
+    /// its index there, or `None` for the first node.
+    fn node_before(&self, chunk: usize, node: usize) -> Option<(usize, usize)> {
+        match node.checked_sub(1) {
+            Some(before) => Some((chunk, before)),
+            None => Some((chunk.checked_sub(1)?, self.chunks[chunk - 1].nodes.len() - 1)),
+        }
+    }
+
+    fn node_after(&self, chunk: usize, node: usize) -> Option<(usize, usize)> {
+        match node + 1 < self.chunks[chunk].nodes.len() {
+            true => Some((chunk, node + 1)),
+            false => (chunk + 1 < self.chunks.len()).then_some((chunk + 1, 0)),
+        }
+    }
+
     /// Applies `f` to the list node at index `node` of chunk (group of nodes) `chunk`, updates the
     /// length and memory counts, and returns the result of `f`. The caller must remove a node that
     /// becomes empty.
@@ -221,11 +232,14 @@ impl List {
     fn edit<T>(&mut self, chunk: usize, node: usize, f: impl FnOnce(&mut Node) -> T) -> T {
         let chunk = &mut self.chunks[chunk];
         let node = &mut chunk.nodes.to_mut()[node];
-        let (len, room) = (node.len(), node.room());
+        let len = node.len();
+        let room = node.room();
+        let saved_bytes = node.saved_bytes();
         let result = f(node);
         chunk.len = chunk.len + node.len() - len;
         self.len = self.len + node.len() - len;
         self.allocated = self.allocated + node.room() - room;
+        self.saved_bytes = self.saved_bytes + node.saved_bytes() - saved_bytes;
         result
     }
 
@@ -241,6 +255,7 @@ impl List {
         }
         self.len += node.len();
         self.allocated += node.room();
+        self.saved_bytes += node.saved_bytes();
         let Chunk { nodes, len } = &mut self.chunks[chunk];
         *len += node.len();
         let nodes = nodes.to_mut();
@@ -251,6 +266,10 @@ impl List {
     }
 
     fn push_node_back(&mut self, node: Node) {
+        if self.chunks.is_empty() {
+            // Most lists never get a second chunk.
+            self.chunks.reserve_exact(1);
+        }
         if self.chunks.back().is_none_or(|chunk| chunk.nodes.len() == CHUNK_NODES_MAX) {
             self.chunks.push_back(Chunk::default());
         }
@@ -280,6 +299,7 @@ impl List {
         chunk.len -= node.len();
         self.len -= node.len();
         self.allocated -= node.room();
+        self.saved_bytes -= node.saved_bytes();
         node
     }
 
@@ -296,6 +316,7 @@ impl List {
     fn push_chunk(&mut self, chunk: Chunk) {
         self.len += chunk.len;
         self.allocated += chunk.allocated();
+        self.saved_bytes += chunk.saved_bytes();
         self.chunks.push_back(chunk);
     }
 
@@ -304,6 +325,7 @@ impl List {
         let chunk = self.chunks.remove(at).expect("a chunk");
         self.len -= chunk.len;
         self.allocated -= chunk.allocated();
+        self.saved_bytes -= chunk.saved_bytes();
         chunk
     }
 
@@ -363,6 +385,10 @@ impl Clone for Nodes {
 }
 
 impl Chunk {
+    fn saved_bytes(&self) -> usize {
+        self.nodes.iter().map(Node::saved_bytes).sum()
+    }
+
     /// Bytes allocated for this chunk (group of nodes) of a large list. Costs one step per node.
     fn allocated(&self) -> usize {
         self.nodes.iter().map(Node::room).sum::<usize>() + self.nodes.capacity() * size_of::<Node>()

@@ -1,15 +1,20 @@
 //! A list node: either a listpack of elements, or a single element that is too large for one.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::Limit;
+use super::compressed::Compressed;
+use super::{Limit, NodeRef};
 use crate::buffer::Buffer;
 use crate::cow::COUNTS_BYTES;
 use crate::defrag::{Defragment, Mover};
 use crate::listpack::{self, Element, Listpack, ListpackMut, Needle};
 
 /// The capacity of a list node's buffer is rounded up to a multiple of this.
-const ROOM_BYTES: usize = 64;
+const ROOM_BYTES: usize = 16;
+
+/// A node that grows gets this fraction of its size as headroom.
+const HEADROOM_DIVISOR: usize = 16;
 
 /// A list node's buffer of up to this capacity is not shrunk when elements are removed.
 const ROOM_BYTES_KEPT: usize = 256;
@@ -20,6 +25,7 @@ pub(super) enum Node {
     /// A list node that holds a single large element. Clones share it, because its size is
     /// unbounded.
     Plain(Arc<[u8]>),
+    Compressed(Compressed),
 }
 
 const _: () = assert!(size_of::<Node>() == 32);
@@ -52,14 +58,62 @@ impl Node {
         Node::from_listpack(&listpack::new_empty())
     }
 
-    /// Returns this list node's listpack for editing. Panics on a plain node (one large element),
-    /// which callers rule out because it never admits more elements.
+    /// Returns the node in its uncompressed form.
+    #[inline]
+    pub fn expanded(&self) -> Cow<'_, Node> {
+        match self {
+            Node::Compressed(compressed) => Cow::Owned(Node::of_compressed(compressed)),
+            _ => Cow::Borrowed(self),
+        }
+    }
+
+    #[cold]
+    fn of_compressed(compressed: &Compressed) -> Node {
+        let buffer = compressed.expand();
+        match compressed.is_plain() {
+            true => Node::Plain(buffer.into()),
+            false => Node::Packed(Packed { buffer, start: 0, count: compressed.len() as u32 }),
+        }
+    }
+
+    #[inline]
+    pub fn expand(&mut self) {
+        if let Node::Compressed(compressed) = self {
+            *self = Node::of_compressed(compressed);
+        }
+    }
+
+    /// Compresses the node, if that saves memory.
+    pub fn compress(&mut self) {
+        if !self.is_compressed()
+            && let Some(compressed) = Compressed::of(self.content())
+        {
+            *self = Node::Compressed(compressed);
+        }
+    }
+
+    #[inline]
+    pub fn is_compressed(&self) -> bool {
+        matches!(self, Node::Compressed(_))
+    }
+
+    /// Borrows the contents of a node that is not compressed.
+    #[inline]
+    pub fn content(&self) -> NodeRef<'_> {
+        match self {
+            Node::Packed(packed) => NodeRef::Packed(packed.view()),
+            Node::Plain(text) => NodeRef::Plain(text),
+            Node::Compressed(_) => unreachable!("the caller has expanded the node"),
+        }
+    }
+
+    /// Expands the node and returns its listpack for editing. Panics on a plain node, which callers
+    /// rule out because it never admits more elements.
     #[inline]
     pub fn packed_mut(&mut self) -> &mut Packed {
-        match self {
-            Node::Packed(packed) => packed,
-            Node::Plain(_) => unreachable!("a plain node cannot be edited"),
-        }
+        self.expand();
+        let Node::Packed(packed) = self else { unreachable!("a plain node cannot be edited") };
+        packed
     }
 
     #[inline]
@@ -67,6 +121,7 @@ impl Node {
         match self {
             Node::Packed(packed) => packed.count as usize,
             Node::Plain(_) => 1,
+            Node::Compressed(compressed) => compressed.len(),
         }
     }
 
@@ -76,34 +131,46 @@ impl Node {
         match self {
             Node::Packed(packed) => packed.buffer.capacity(),
             Node::Plain(text) => COUNTS_BYTES + text.len(),
+            Node::Compressed(compressed) => compressed.memory_bytes(),
         }
     }
 
-    /// The size in bytes of this list node's listpack, or of its single plain element, without
-    /// spare capacity.
-    pub fn bytes(&self) -> usize {
+    /// The bytes that compression saves. They are positive exactly if the node is compressed.
+    #[inline]
+    pub fn saved_bytes(&self) -> usize {
         match self {
-            Node::Packed(packed) => packed.bytes().len(),
-            Node::Plain(text) => text.len(),
+            Node::Compressed(compressed) => compressed.expanded_bytes() - compressed.memory_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// The uncompressed size of the node's listpack, or `None` for a plain node.
+    #[inline]
+    pub fn listpack_bytes(&self) -> Option<usize> {
+        match self {
+            Node::Packed(packed) => Some(packed.bytes().len()),
+            Node::Compressed(compressed) if !compressed.is_plain() => {
+                Some(compressed.expanded_bytes())
+            }
+            _ => None,
         }
     }
 
     /// The number of elements in this list node that equal `needle`.
     pub fn count(&self, needle: &Needle) -> usize {
-        match self {
-            Node::Packed(packed) => {
-                packed.view().iter().filter(|&element| needle.is(element)).count()
+        match self.expanded().content() {
+            NodeRef::Packed(listpack) => {
+                listpack.iter().filter(|&element| needle.is(element)).count()
             }
-            Node::Plain(text) => usize::from(needle.is(Element::Bytes(text))),
+            NodeRef::Plain(text) => usize::from(needle.is(Element::Bytes(text))),
         }
     }
 
-    /// Releases the spare capacity of this list node's buffer if it exceeds about an eighth of the
-    /// contents.
+    /// Releases the spare capacity of a node that will not grow, unless it is small.
     pub fn shrink_capacity(&mut self) {
         if let Node::Packed(packed) = self {
             let len = packed.bytes().len();
-            if packed.buffer.capacity() - len > ROOM_BYTES + len / 8 {
+            if packed.buffer.capacity() - len > ROOM_BYTES + len / (2 * HEADROOM_DIVISOR) {
                 packed.move_to(len);
             }
         }
@@ -113,50 +180,33 @@ impl Node {
     /// a plain node (one large element).
     #[inline]
     pub fn admits(&self, element: Element, limit: Limit) -> bool {
-        match self {
-            Node::Packed(packed) => {
-                limit.admits(packed.bytes().len() + element.stored_bytes(), self.len() + 1)
-            }
-            Node::Plain(_) => false,
-        }
+        self.listpack_bytes()
+            .is_some_and(|bytes| limit.admits(bytes + element.stored_bytes(), self.len() + 1))
     }
 
     /// Whether this list node and `other` are both listpacks and can be merged without exceeding
     /// `limit`.
     pub fn admits_node(&self, other: &Node, limit: Limit) -> bool {
-        match (self, other) {
-            (Node::Packed(one), Node::Packed(other)) => {
-                let bytes = one.bytes().len() + other.bytes().len() - listpack::EMPTY_BYTES;
-                limit.admits(bytes, (one.count + other.count) as usize)
-            }
-            _ => false,
-        }
+        let Some((own, others)) = self.listpack_bytes().zip(other.listpack_bytes()) else {
+            return false;
+        };
+        limit.admits(own + others - listpack::EMPTY_BYTES, self.len() + other.len())
     }
 
-    /// Returns the element at `index`, which must be in range.
-    pub fn get(&self, index: usize) -> Element<'_> {
-        match self {
-            Node::Packed(packed) => packed.view().at(packed.seek(index)),
-            Node::Plain(text) => Element::Bytes(text),
-        }
-    }
-
+    /// Returns the first element of a node that is not compressed.
     #[inline]
     pub fn first(&self) -> Element<'_> {
-        match self {
-            Node::Packed(packed) => packed.view().at(packed.view().first()),
-            Node::Plain(text) => Element::Bytes(text),
+        match self.content() {
+            NodeRef::Packed(listpack) => listpack.at(listpack.first()),
+            NodeRef::Plain(text) => Element::Bytes(text),
         }
     }
 
     #[inline]
     pub fn last(&self) -> Element<'_> {
-        match self {
-            Node::Packed(packed) => {
-                let view = packed.view();
-                view.at(view.previous(view.end()))
-            }
-            Node::Plain(text) => Element::Bytes(text),
+        match self.content() {
+            NodeRef::Packed(listpack) => listpack.at(listpack.previous(listpack.end())),
+            NodeRef::Plain(text) => Element::Bytes(text),
         }
     }
 }
@@ -246,12 +296,12 @@ impl Packed {
     }
 
     /// Ensures that this list node's buffer has capacity for `bytes` more bytes. If it must grow,
-    /// it gets up to 50% of headroom, as far as `limit` allows.
+    /// it gets some headroom, as far as `limit` allows.
     #[inline]
     fn make_room(&mut self, bytes: usize, limit: Limit) {
         let needed = self.bytes().len() + bytes;
         if needed > self.buffer.capacity() {
-            self.move_to(needed.max((needed + needed / 2).min(limit.bytes_max())));
+            self.move_to(needed.max((needed + needed / HEADROOM_DIVISOR).min(limit.bytes_max())));
         }
     }
 
@@ -264,13 +314,15 @@ impl Packed {
     }
 
     /// Moves the listpack within its buffer so that at least `before` bytes are free in front and
-    /// `behind` bytes at the back. Any other free space is split evenly.
+    /// `behind` bytes at the back. Most other free space goes to the side that needs some.
     #[cold]
     fn recenter(&mut self, before: usize, behind: usize) {
         let len = self.bytes().len();
         self.buffer.reserve_exact((len + before + behind).saturating_sub(self.buffer.len()));
         let rest = self.buffer.capacity() - len - before - behind;
-        let (from, to) = (self.start as usize, before + rest / 2);
+        let from = self.start as usize;
+        let other_side = (rest / 8) / ROOM_BYTES_KEPT * ROOM_BYTES_KEPT;
+        let to = if before > 0 { before + rest - other_side } else { other_side };
         if self.buffer.len() < to + len {
             self.buffer.resize(to + len, 0);
         }
@@ -366,6 +418,7 @@ impl Defragment for Node {
         match self {
             Node::Packed(packed) => mover.vec(&mut packed.buffer),
             Node::Plain(element) => _ = mover.arc_slice(element),
+            Node::Compressed(compressed) => compressed.defragment(mover),
         }
     }
 }
@@ -409,7 +462,7 @@ mod tests {
     #[test]
     fn pushes_at_either_end_rarely_move_the_listpack() {
         for is_front in [false, true] {
-            let limit = Limit::Bytes(8192);
+            let limit = Limit::bytes(8192);
             let Node::Packed(mut node) = Node::new(Element::Bytes(b"first"), limit, 0) else {
                 panic!("a small element must be packed");
             };

@@ -13,6 +13,7 @@ impl List {
         let result = f(node.first());
         if node.len() == 1 {
             self.remove_node(0, 0);
+            self.expand_ends();
         } else {
             self.edit(0, 0, |node| node.packed_mut().pop_front());
         }
@@ -29,17 +30,11 @@ impl List {
         let result = f(node.last());
         if node.len() == 1 {
             self.remove_node(chunk, at);
+            self.expand_ends();
         } else {
             self.edit(chunk, at, |node| node.packed_mut().pop_back());
         }
         Some(result)
-    }
-
-    /// Removes the element at `index`, if it exists.
-    pub fn remove(&mut self, index: usize) {
-        if let Some(place) = self.seek(index) {
-            self.remove_some(place, 1);
-        }
     }
 
     /// Removes up to `count` elements, starting at index `from`. Returns the nodes that were
@@ -62,6 +57,7 @@ impl List {
                 left -= self.remove_some(place, left);
             }
         }
+        self.expand_ends();
         removed
     }
 
@@ -133,13 +129,16 @@ impl List {
         for chunk in (0..self.chunks.len()).rev() {
             self.settle(chunk);
         }
+        self.expand_ends();
     }
 }
 
 /// Skips the first `kept` matches of `needle` in a node, then removes up to `count` matches.
 /// Returns the number removed. The node may become empty.
 fn remove_matching(node: &mut Node, needle: &Needle, kept: usize, count: usize) -> usize {
-    match node {
+    let was_compressed = node.is_compressed();
+    node.expand();
+    let removed = match node {
         Node::Packed(packed) => {
             packed.edit(|listpack| listpack.remove_matching(needle, kept, count))
         }
@@ -147,6 +146,10 @@ fn remove_matching(node: &mut Node, needle: &Needle, kept: usize, count: usize) 
             *node = Node::empty();
             1
         }
-        Node::Plain(_) => 0,
+        _ => 0,
+    };
+    if was_compressed {
+        node.compress();
     }
+    removed
 }

@@ -3,6 +3,20 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::listpack::Element;
+
+fn walked(list: &List, range: std::ops::Range<usize>, is_backwards: bool) -> Vec<Vec<u8>> {
+    let mut elements = Vec::new();
+    list.walk_while(range, is_backwards, |element| {
+        elements.push(element.to_vec());
+        true
+    });
+    elements
+}
+
+fn stored_bytes(list: &List) -> usize {
+    walked(list, 0..list.len(), false).iter().map(|text| Element::of(text).stored_bytes()).sum()
+}
 
 #[derive(Clone, Debug)]
 enum Edit {
@@ -76,10 +90,10 @@ fn apply(list: &mut List, model: &mut Vec<Vec<u8>>, edit: Edit, limit: Limit) {
         Edit::Remove(at) => {
             if !model.is_empty() {
                 let at = within(at);
-                list.remove(at);
+                list.remove_range(at, 1);
                 model.remove(at);
             }
-            list.remove(model.len());
+            list.remove_range(model.len(), 1);
         }
         Edit::RemoveRange(at, count) => {
             let at = within(at);
@@ -125,6 +139,7 @@ fn check(list: &List, limit: Option<Limit>) {
         assert_eq!(chunk.len, chunk.nodes.iter().map(Node::len).sum::<usize>());
         for node in chunk.nodes.iter() {
             assert!(node.len() > 0);
+            let node = &*node.expanded();
             if let (Node::Packed(packed), Some(limit)) = (node, limit) {
                 assert!(limit.admits(packed.view().bytes().len(), node.len()));
             }
@@ -137,24 +152,19 @@ fn check(list: &List, limit: Option<Limit>) {
     }
     assert_eq!(list.len, list.chunks.iter().map(|chunk| chunk.len).sum::<usize>());
     assert_eq!(list.allocated, allocated);
+    assert_eq!(list.saved_bytes, list.chunks.iter().map(Chunk::saved_bytes).sum::<usize>());
     assert_eq!(list.node_count(), list.nodes().count());
 }
 
 fn check_against(list: &List, model: &[Vec<u8>]) {
     assert_eq!((list.len(), list.is_empty()), (model.len(), model.is_empty()));
-    let all: Vec<_> = list.iter().map(Element::to_vec).collect();
-    assert_eq!(all, model);
-    for index in 0..model.len() + 2 {
-        assert_eq!(list.get(index).map(Element::to_vec).as_ref(), model.get(index));
-    }
-    for index in (0..model.len() + 2).step_by(7) {
-        let behind = list.iter_from(index);
-        assert_eq!(behind.len(), model.len().saturating_sub(index));
-        assert!(behind.map(Element::to_vec).eq(model.iter().skip(index).cloned()));
-        let before = list.iter_back_from(index);
-        let expected = if index < model.len() { &model[..=index] } else { &[] };
-        assert_eq!(before.len(), expected.len());
-        assert!(before.map(Element::to_vec).eq(expected.iter().rev().cloned()));
+    assert_eq!(walked(list, 0..list.len(), false), model);
+    for start in (0..model.len()).step_by(3) {
+        for range in [start..start + 1, start..model.len(), start / 2..start] {
+            let expected = &model[range.clone()];
+            assert_eq!(walked(list, range.clone(), false), expected);
+            assert!(walked(list, range, true).iter().eq(expected.iter().rev()));
+        }
     }
 }
 
@@ -166,15 +176,19 @@ proptest! {
         edits in prop::collection::vec(edit(), 0..400),
         later in prop::collection::vec(edit(), 0..40),
         limit in prop_oneof![
-            Just(Limit::Bytes(100)), Just(Limit::Bytes(4096)), Just(Limit::Count(1)), Just(Limit::Count(5)),
+            Just(Limit::bytes(100)), Just(Limit::bytes(4096)), Just(Limit::count(1)), Just(Limit::count(5)),
         ],
+        depth in 0..3u32,
     ) {
+        let limit = limit.compressed_from(depth);
         let (mut list, mut model) = (List::new(), Vec::new());
         let mut has_foreign_nodes = false;
         for edit in edits {
             has_foreign_nodes |= matches!(edit, Edit::PushListpack(_));
             apply(&mut list, &mut model, edit, limit);
             check(&list, (!has_foreign_nodes).then_some(limit));
+            let mut ends = list.nodes().take(1).chain(list.nodes().last());
+            prop_assert!(ends.all(|end| !end.0.is_compressed()));
         }
         check_against(&list, &model);
         let (mut clone, shared) = (list.clone(), model.clone());
@@ -202,7 +216,7 @@ fn numbered(count: usize, limit: Limit) -> List {
 #[test]
 fn chunks_are_split_and_joined() {
     // With one element per node, chunks are split and merged often.
-    let limit = Limit::Count(1);
+    let limit = Limit::count(1);
     let mut model: Vec<_> =
         (0..2000).map(|number| format!("element:{number}").into_bytes()).collect();
     let mut list = numbered(2000, limit);
@@ -216,7 +230,7 @@ fn chunks_are_split_and_joined() {
     assert!(list.chunks.len() > 4000 / CHUNK_NODES_MAX);
     for number in 0..3900usize {
         let at = number * 7919 % model.len();
-        list.remove(at);
+        list.remove_range(at, 1);
         model.remove(at);
     }
     check(&list, Some(limit));
@@ -229,7 +243,7 @@ fn large_list_has_little_memory_overhead() {
     for setting in [-1, -2, -5, 128] {
         let limit = Limit::of_setting(setting);
         let list = numbered(100_000, limit);
-        let stored: usize = list.iter().map(Element::stored_bytes).sum();
+        let stored = stored_bytes(&list);
         let spare = list.memory_bytes() as f64 / stored as f64;
         assert!(spare < 1.15, "{spare} for {setting}");
         let mut list = List::new();
@@ -256,7 +270,7 @@ fn removals_release_memory() {
     let mut number = 0;
     while thinned.len() > 5000 {
         number += 7919;
-        thinned.remove(number % thinned.len());
+        thinned.remove_range(number % thinned.len(), 1);
     }
     check(&thinned, Some(limit));
     assert!(thinned.memory_bytes() < full.memory_bytes() / 2);
@@ -278,7 +292,7 @@ fn worst_case_inserts_do_not_fragment_nodes() {
         list.insert(first + 1, Element::Integer(number), limit);
     }
     check(&list, Some(limit));
-    let stored: usize = list.iter().map(Element::stored_bytes).sum();
+    let stored = stored_bytes(&list);
     assert!(list.node_count() < 3 * stored / 8192, "{} nodes", list.node_count());
     assert!(list.memory_bytes() < 2 * stored, "{} for {stored}", list.memory_bytes());
 }
@@ -290,13 +304,13 @@ fn oversized_element_gets_a_plain_node() {
     let mut list = numbered(10, limit);
     list.insert(5, Element::Bytes(&large), limit);
     assert_eq!(list.node_count(), 3);
-    assert!(matches!(list.nodes().nth(1), Some(NodeRef::Plain(text)) if text == large));
+    assert!(matches!(list.nodes().nth(1), Some(StoredNode(Node::Plain(text))) if **text == large));
     assert!(list.only_listpack().is_none());
     list.set(5, Element::Bytes(b"small"), limit);
-    assert_eq!(list.get(5), Some(Element::Bytes(b"small")));
+    assert_eq!(walked(&list, 5..6, false), [b"small"]);
     list.set(5, Element::Bytes(&large), limit);
     list.set(5, Element::Bytes(&[b'y'; 6000]), limit);
-    assert_eq!(list.get(5), Some(Element::Bytes(&[b'y'; 6000])));
+    assert_eq!(walked(&list, 5..6, false), [[b'y'; 6000]]);
     check(&list, Some(limit));
     assert_eq!(list.remove_last(&[b'y'; 6000], 1), 1);
     assert_eq!(list.len(), 10);
@@ -306,10 +320,32 @@ fn oversized_element_gets_a_plain_node() {
 
 #[test]
 fn list_is_freed_incrementally() {
-    let mut list = numbered(3000, Limit::Count(1));
+    let mut list = numbered(3000, Limit::count(1));
     let mut steps = 1;
     while list.drop_some(100) {
         steps += 1;
     }
     assert_eq!((steps, list.memory_bytes()), (24, 0));
+}
+
+#[test]
+fn all_nodes_beyond_the_depth_are_compressed_after_any_edit() {
+    let limit = Limit::bytes(1000).compressed_from(2);
+    let long = [b'x'; 300];
+    let mut list = numbered(3000, limit);
+    (0..20).for_each(|_| list.push_front(Element::Bytes(&long), limit));
+    for number in 0..200 {
+        list.insert(number * 7919 % list.len(), Element::Bytes(&long), limit);
+        list.set(number * 104_729 % list.len(), Element::Bytes(&long), limit);
+    }
+    assert_eq!(list.remove_first(b"element:1500", 1), 1);
+    check(&list, Some(limit));
+    let count = list.node_count();
+    for (number, StoredNode(node)) in list.nodes().enumerate() {
+        let mut compressed = node.clone();
+        compressed.compress();
+        let is_inner = (2..count - 2).contains(&number);
+        assert_eq!(node.is_compressed(), is_inner && compressed.is_compressed(), "node {number}");
+    }
+    assert!(list.memory_bytes() < list.expanded_bytes() / 2);
 }

@@ -4,7 +4,6 @@ use super::SortedSet;
 use super::packed::{Packed, PackedMut};
 use crate::defrag::{Defragment, Mover};
 use crate::flat::{BYTES_MAX, RECORDS_MAX};
-use crate::key::Hasher;
 use crate::{Limits, listpack};
 
 /// A tree takes 1.5 KB even for one member. So a few long members stay in a listpack.
@@ -48,16 +47,6 @@ impl LargeSortedSet {
         }
         packed.shrink_to_fit();
         LargeSortedSet::Packed(packed)
-    }
-
-    /// Converts the set to a tree, for good, and returns that.
-    #[inline]
-    pub fn make_tree(&mut self, hasher: &Hasher) -> &mut SortedSet {
-        if let LargeSortedSet::Packed(packed) = self {
-            *self = LargeSortedSet::Tree(SortedSet::of_packed(Packed::new(packed), hasher));
-        }
-        let LargeSortedSet::Tree(tree) = self else { unreachable!("it has been converted") };
-        tree
     }
 
     #[inline]

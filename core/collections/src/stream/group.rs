@@ -654,8 +654,9 @@ mod tests {
         let full = group.memory_bytes();
         assert!(full > one + 900 * (size_of::<Pending>() + 2 * size_of::<StreamId>()));
         (0..1000).for_each(|seq| assert!(group.acknowledge(id(seq))));
-        // The capacity for one pending entry is kept for reuse.
-        assert_eq!(group.memory_bytes(), one);
+        // The capacity for four pending entries is kept for reuse.
+        let entry_bytes = size_of::<Pending>() + 2 * size_of::<StreamId>();
+        assert_eq!(group.memory_bytes(), one + 3 * entry_bytes);
     }
 
     #[test]

@@ -22,6 +22,16 @@ pub struct NodeLimits {
     pub entries: u64,
 }
 
+impl NodeLimits {
+    #[inline]
+    fn bytes_max(&self) -> usize {
+        match self.bytes {
+            0 => NODE_BYTES_MAX,
+            limit => limit.min(NODE_BYTES_MAX),
+        }
+    }
+}
+
 /// The hard size limit for a stream node or entry, regardless of configuration.
 const NODE_BYTES_MAX: usize = 1 << 30;
 
@@ -156,7 +166,11 @@ impl EntryLog {
             return Err(AppendError::TooLarge);
         }
         if self.fits_last_node(bytes, limits) {
-            self.nodes.edit_last(|key, node| node::append(node, key, id, pairs));
+            self.nodes.edit_last(|key, node| {
+                node::append(node, key, id, pairs);
+                // The buffer doubles, but the node will not grow beyond its limit.
+                node.shrink_to(limits.bytes_max());
+            });
         } else {
             self.nodes.push(id, node::with_entry(pairs));
         }
@@ -173,12 +187,9 @@ impl EntryLog {
     /// within `limits`. False if there is no node.
     fn fits_last_node(&self, bytes: usize, limits: &NodeLimits) -> bool {
         let Some(last) = self.nodes.last() else { return false };
-        let bytes_max = match limits.bytes {
-            0 => NODE_BYTES_MAX,
-            limit => limit.min(NODE_BYTES_MAX),
-        };
         let (live, deleted) = last.counts();
-        last.bytes() + bytes < bytes_max && (limits.entries == 0 || live + deleted < limits.entries)
+        last.bytes() + bytes < limits.bytes_max()
+            && (limits.entries == 0 || live + deleted < limits.entries)
     }
 
     /// Deletes the stream entry `id`, as XDEL does, and updates the greatest deleted ID. Returns

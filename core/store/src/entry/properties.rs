@@ -7,7 +7,7 @@ use ringfort_tier::Record;
 
 use super::EntryRef;
 use crate::cold;
-use crate::expiry_index::Deadline;
+use crate::field_expiries::Deadline;
 use crate::layout::{Footprint, KIND_SHIFT, StorageKind};
 use crate::value::{EMBSTR_BYTES_MAX, Encoding, Type, Value};
 
@@ -59,12 +59,13 @@ impl EntryRef<'_> {
     }
 
     /// Returns the value's size in memory. A string counts without its spare capacity, and a sparse
-    /// value in full.
+    /// or compressed value in full.
     pub fn value_bytes(&self) -> usize {
         match self.value() {
             Value::String(string) => string.len(),
             Value::Packed(_, packed) => packed.len(),
             Value::Extension(value) => size_of_val(value) + value.expanded_bytes(),
+            Value::List(list) => size_of_val(list) + list.expanded_bytes(),
             large => large.outside_bytes(),
         }
     }

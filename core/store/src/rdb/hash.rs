@@ -180,8 +180,10 @@ impl HashDecoder {
         templates: &Templates,
     ) -> Result<Collection, DecodeError> {
         let HashDecoder { fields, items, earliest, template } = self;
-        if matches!(type_byte, type_byte::HASH | type_byte::HASH_2) {
-            fields.reserve(builder, items.count(input)?);
+        match type_byte {
+            type_byte::HASH => fields.reserve(builder, items.count(input)?),
+            type_byte::HASH_2 => fields.start_large(items.count(input)?),
+            _ => {}
         }
         match type_byte {
             type_byte::HASH => items.run(input, |input| {
@@ -198,7 +200,7 @@ impl HashDecoder {
             type_byte::HASH_METADATA => {
                 let earliest =
                     *once(earliest, input, |input| input.array().map(i64::from_le_bytes))?;
-                fields.reserve(builder, items.count(input)?);
+                fields.start_large(items.count(input)?);
                 items.run(input, |input| {
                     let delta_ms = length::parse_plain(input)?.checked_sub(1);
                     let too_late = || fields.malformed("hash field expiry time is out of range");
@@ -279,6 +281,7 @@ fn parse_packed(
             if elements % 3 != 0 {
                 return Err(malformed("hash field has no value or expiry time"));
             }
+            fields.start_large(elements as u64 / 3);
             fields.add_elements(builder, Listpack::new(&blob).iter(), true)?;
         }
         _ => return Err(malformed("unknown value type")),
@@ -308,12 +311,16 @@ impl Fields {
         }
     }
 
-    /// Starts in the large encoding if `count` fields exceed the limit for a listpack. The count is
-    /// untrusted, but the capacity is limited to one segment of the index.
+    /// Starts in the large encoding if `count` fields exceed the limit for a listpack.
     fn reserve(&mut self, builder: &DecodeContext, count: u64) {
         if count > builder.limits.hash_max_listpack_entries as u64 {
-            self.large.get_or_insert_with(|| Box::new(Hash::with_capacity(count as usize)));
+            self.start_large(count);
         }
+    }
+
+    /// The count is untrusted, but the capacity is limited to one segment of the index.
+    fn start_large(&mut self, count: u64) {
+        self.large.get_or_insert_with(|| Box::new(Hash::with_capacity(count as usize)));
     }
 
     fn malformed(&self, reason: &'static str) -> DecodeError {
@@ -346,7 +353,7 @@ impl Fields {
                 ListpackMut::new(&mut self.packed).exchange(end..end, 0, &pair);
                 return Ok(());
             }
-            self.become_large(builder, expire_at.is_some())?;
+            self.become_large(builder)?;
         }
         let hasher = &builder.hasher;
         let hash = self.large.as_mut().expect("the hash was just converted");
@@ -358,8 +365,8 @@ impl Fields {
         if is_new || self.duplicates.accept() { Ok(()) } else { Err(self.duplicate()) }
     }
 
-    fn become_large(&mut self, builder: &DecodeContext, expires: bool) -> Result<(), DecodeError> {
-        let hash = unpacked(&self.packed, &builder.hasher, expires);
+    fn become_large(&mut self, builder: &DecodeContext) -> Result<(), DecodeError> {
+        let hash = unpacked(&self.packed, &builder.hasher);
         if hash.len() * 2 != Listpack::new(&self.packed).len() {
             return Err(self.duplicate());
         }
@@ -410,14 +417,17 @@ impl Fields {
         if fits {
             self.packed = blob.into_owned();
         } else {
-            self.become_large(builder, false)?;
+            self.become_large(builder)?;
             self.add_elements(builder, listpack.iter(), false)?;
         }
         self.finish(builder)
     }
 
     fn finish(&mut self, builder: &DecodeContext) -> Result<Collection, DecodeError> {
-        if let Some(hash) = self.large.take() {
+        if let Some(mut hash) = self.large.take() {
+            if hash.next_expiry().is_some() {
+                hash.flatten();
+            }
             return if hash.is_empty() {
                 Err(DecodeError::Empty { at: self.at, reason: EMPTY })
             } else {

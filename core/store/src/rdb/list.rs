@@ -35,7 +35,7 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
         }
         ListRef::Large(list) => {
             length::write(out, large_len(list, format));
-            list.nodes().for_each(|node| write_node(out, node, format));
+            list.nodes().for_each(|node| node.read(|node| write_node(out, node, format)));
         }
     }
 }
@@ -92,7 +92,9 @@ impl Slices for ListSlices {
             length::write(out, large_len(list, *format));
         }
         let rest = list.nodes_from(next.unwrap_or_default());
-        write_items(out, end, next, rest, |out, node| write_node(out, node, *format))
+        write_items(out, end, next, rest, |out, node| {
+            node.read(|node| write_node(out, node, *format))
+        })
     }
 }
 
@@ -112,7 +114,7 @@ impl ListDecoder {
         input: &mut Input,
         context: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
-        let limit = Limit::of_setting(context.limits.list_max_listpack_size.into());
+        let limit = Limit::of(&context.limits);
         let ListDecoder { list, items } = self;
         match type_byte {
             type_byte::LIST => items.run(input, |input| {
@@ -148,7 +150,7 @@ impl ListDecoder {
 
 /// Converts a packed list to a quicklist.
 pub(crate) fn unpacked(packed: &[u8], context: &DecodeContext) -> Collection {
-    let limit = Limit::of_setting(context.limits.list_max_listpack_size.into());
+    let limit = Limit::of(&context.limits);
     let mut list = List::new();
     list.push_listpack(Listpack::new(packed), limit);
     Collection::Large(crate::LargeValue::List(Box::new(list)))
@@ -213,7 +215,9 @@ mod tests {
     }
 
     fn texts(collection: &Collection) -> Vec<Vec<u8>> {
-        ListRef::of(collection.get()).iter().map(|element| element.to_vec()).collect()
+        let mut elements = Vec::new();
+        ListRef::of(collection.get()).for_each(|element| elements.push(element.to_vec()));
+        elements
     }
 
     fn is_packed(collection: &Collection) -> bool {
@@ -243,7 +247,7 @@ mod tests {
             compress: bool,
             setting in prop::sample::select(vec![-1, -2, 3, 128]),
         ) {
-            let limit = Limit::of_setting(setting.into());
+            let limit = Limit::of_setting(setting);
             let written = list::created(End::Right, elements.iter().map(Vec::as_slice), limit);
             let format = Format { version, compress };
             let mut out = Vec::new();

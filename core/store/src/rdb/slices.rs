@@ -101,8 +101,10 @@ mod tests {
         /// `number` as text, padded to `length` bytes.
         fn change(&mut self, number: u32, length: usize) {
             let hasher = hasher();
-            let limit = Limit::Count(5);
-            let sorted_set = self.sorted_set.make_tree(&hasher);
+            let limit = Limit::count(5);
+            let LargeSortedSet::Tree(sorted_set) = &mut self.sorted_set else {
+                unreachable!("the default is a tree")
+            };
             let mut text = number.to_string().into_bytes();
             text.resize(text.len().max(length), b'x');
             let hash = hasher.hash(&text);

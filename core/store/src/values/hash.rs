@@ -298,10 +298,14 @@ pub fn get<'e>(entry: &'e OwnedEntry, hasher: &Hasher, name: &[u8]) -> Option<Fi
     HashView::whole(entry.get().value())?.get(hasher, name)
 }
 
-/// Converts the entry's hash to the large encoding if necessary, and returns it.
+/// Converts the entry's hash to the large encoding if necessary, and returns it. `expires` says
+/// that a field is about to get an expiry time.
 fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher, expires: bool) -> &'e mut Hash {
     if let ValueMut::Packed(_, packed) = entry.value_mut() {
-        let hash = Box::new(unpacked(packed.bytes(), hasher, expires));
+        let mut hash = Box::new(unpacked(packed.bytes(), hasher));
+        if expires {
+            hash.flatten();
+        }
         entry.set_collection(Collection::Large(LargeValue::Hash(hash)));
     }
     match entry.value_mut() {
@@ -310,20 +314,17 @@ fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher, expires: bool) -> 
     }
 }
 
-/// Builds a large hash from a packed one. `expires` says that a field is about to get an expiry time.
-pub fn unpacked(packed: &[u8], hasher: &Hasher, expires: bool) -> Hash {
-    let mut hash = Hash::new();
-    let mut elements = Listpack::new(packed).iter();
+/// Builds a large hash from a packed one.
+pub fn unpacked(packed: &[u8], hasher: &Hasher) -> Hash {
+    let listpack = Listpack::new(packed);
+    let mut hash = Hash::with_capacity(listpack.len() / 2);
+    let mut elements = listpack.iter();
     let mut name_digits = itoa::Buffer::new();
     let mut value_digits = itoa::Buffer::new();
     while let (Some(name), Some(value)) = (elements.next(), elements.next()) {
         let name = name.text(&mut name_digits);
         let value = value.text(&mut value_digits);
-        if expires {
-            hash.set_before_expiry(hasher, name, value);
-        } else {
-            hash.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
-        }
+        hash.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
     }
     hash
 }

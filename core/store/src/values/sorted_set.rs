@@ -338,7 +338,8 @@ fn update_packed(
 ) -> (Option<f64>, Option<f64>) {
     let mut packed = PackedMut::new(buffer);
     let view = packed.view();
-    let (len, bytes) = (view.len(), view.listpack().bytes().len());
+    let len = view.len();
+    let bytes = view.listpack().bytes().len();
     let found = view.find(member).map(|pair| (pair.position, pair.score));
     let old = found.map(|(_, score)| score);
     let Some(score) = f(old) else { return (old, None) };

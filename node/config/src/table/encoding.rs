@@ -13,7 +13,8 @@ directives! {
         /// kB.
         list_max_listpack_size: i32 = "list-max-listpack-size" / "list-max-ziplist-size",
             number(INT_MIN, INT_MAX), 0, "-2";
-        list_compress_depth: i32 = "list-compress-depth", number(0, INT_MAX), INERT, "0";
+        /// Compresses a list's nodes, except for this many at each end. 0 compresses none.
+        list_compress_depth: i32 = "list-compress-depth", number(0, INT_MAX), 0, "0";
         set_max_intset_entries: i64 = "set-max-intset-entries", number(0, LONG_MAX), 0, "512";
         set_max_listpack_entries: i64 = "set-max-listpack-entries", number(0, LONG_MAX), 0, "128";
         set_max_listpack_value_bytes: i64 = "set-max-listpack-value", number(0, LONG_MAX), 0, "64";

@@ -7,13 +7,17 @@ use crate::error::Failure;
 use crate::server::Server;
 
 pub const METHOD: &str = "Bytes per collection: the growth of `used_memory`, divided by the number \
-    of keys, with one worker. Each key is filled by one command per element.";
+    of keys, with one worker. Each key is filled by one command per element. Small shapes double \
+    the number of keys, so that the growth of the key tables counts on every server.";
 
 const LENGTHS: &[usize] = &[1, 3, 10, 20, 50, 130, 520, 1000];
 const ELEMENT_BYTES: &[usize] = &[8, 20, 64, 80, 400, 4000];
 
 /// The bytes of the elements of one measurement, unless a few keys have more.
 const DATA_BYTES: usize = 2 << 20;
+
+/// The keys that exist before a measurement, and the most that it adds.
+const KEYS_MAX: usize = 12_000;
 
 /// Each type, with the command that adds an element.
 const TYPES: &[(&str, &str)] = &[
@@ -60,8 +64,8 @@ fn measure(server: &Server, shape: Shape) -> Result<f64, Failure> {
     let mut client = server.client()?;
     expect_ok(&mut client, &["FLUSHALL", "SYNC"])?;
     // The first keys also allocate a database's tables and the command's statistics.
-    let keys = (DATA_BYTES / (shape.len * shape.element_bytes)).clamp(4, 4096);
-    fill(server, Shape { len: 1, element_bytes: 8, ..shape }, "first", 8500)?;
+    let keys = (DATA_BYTES / (shape.len * shape.element_bytes)).clamp(4, KEYS_MAX);
+    fill(server, Shape { len: 1, element_bytes: 8, ..shape }, "first", KEYS_MAX)?;
     let before = used_bytes(server, &mut client)?;
     fill(server, shape, "key", keys)?;
     Ok(used_bytes(server, &mut client)?.saturating_sub(before) as f64 / keys as f64)

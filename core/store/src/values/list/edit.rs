@@ -199,8 +199,12 @@ pub fn insert(
             Some(listpack.view().len())
         }
         ValueMut::List(list) => {
-            let needle = Needle::new(pivot);
-            let found = list.iter().position(|element| needle.is(element))?;
+            let mut found = None;
+            ListRef::Large(list).find(pivot, false, usize::MAX, |index| {
+                found = Some(index);
+                false
+            });
+            let found = found?;
             list.insert(if is_before { found } else { found + 1 }, Element::of(text), limit);
             Some(list.len())
         }

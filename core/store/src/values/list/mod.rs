@@ -13,7 +13,7 @@ mod view;
 
 pub use edit::{created, insert, loaded, pop, pop_many, push, push_one, remove, set, trim};
 pub use ringfort_collections::list::Limit;
-pub use view::{Iter, ListRef};
+pub use view::ListRef;
 
 /// One end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,9 @@ fn entry(texts: &[Vec<u8>], end: End, limit: Limit) -> OwnedEntry {
 }
 
 fn contents(entry: &OwnedEntry) -> Vec<Vec<u8>> {
-    ListRef::of(entry.get().value()).iter().map(|element| element.to_vec()).collect()
+    let mut elements = Vec::new();
+    ListRef::of(entry.get().value()).for_each(|element| elements.push(element.to_vec()));
+    elements
 }
 
 fn text() -> impl Strategy<Value = Vec<u8>> {
@@ -121,7 +123,7 @@ proptest! {
         start in prop::collection::vec(text(), 1..20),
         end in prop_oneof![Just(End::Left), Just(End::Right)],
         edits in prop::collection::vec(edit(), 0..60),
-        limit in prop_oneof![Just(Limit::Bytes(200)), Just(Limit::Count(10)), Just(Limit::Bytes(8192))],
+        limit in prop_oneof![Just(Limit::bytes(200)), Just(Limit::count(10)), Just(Limit::bytes(8192))],
     ) {
         let mut entry = entry(&start, end, limit);
         let mut model = start;
@@ -133,15 +135,12 @@ proptest! {
             prop_assert_eq!(&contents(&entry), &model);
             let list = ListRef::of(entry.get().value());
             prop_assert_eq!((list.len(), list.is_empty()), (model.len(), model.is_empty()));
-            if let Some(last) = model.len().checked_sub(1) {
-                let backwards: Vec<_> =
-                    list.iter_back_from(last).map(|element| element.to_vec()).collect();
-                prop_assert!(backwards.iter().eq(model.iter().rev()));
-                let found = list.get(-1).map(|element| element.to_vec());
-                prop_assert_eq!(found.as_ref(), model.last());
-            }
-            prop_assert!(list.get(model.len() as i64).is_none());
-            prop_assert!(list.iter_back_from(model.len()).next().is_none());
+            let mut backwards = Vec::new();
+            list.walk(0..list.len(), true, |element| backwards.push(element.to_vec()));
+            prop_assert!(backwards.iter().eq(model.iter().rev()));
+            let last = list.with_element(-1, |element| element.to_vec());
+            prop_assert_eq!(last.as_ref(), model.last());
+            prop_assert!(list.with_element(model.len() as i64, |_| ()).is_none());
         }
     }
 }
@@ -152,7 +151,7 @@ fn encoding(entry: &OwnedEntry) -> Encoding {
 
 #[test]
 fn list_converts_at_the_limit_and_back_at_half() {
-    let limit = Limit::Count(4);
+    let limit = Limit::count(4);
     let texts: Vec<_> = (0..4).map(|number: u8| vec![b'a' + number]).collect();
     let mut list = entry(&texts, End::Right, limit);
     assert_eq!(encoding(&list), Encoding::Listpack);
@@ -175,7 +174,7 @@ fn list_converts_at_the_limit_and_back_at_half() {
 
 #[test]
 fn byte_limit_counts_unencoded_element_lengths() {
-    let limit = Limit::Bytes(100);
+    let limit = Limit::bytes(100);
     let list = entry(&[vec![b'x'; 93]], End::Right, limit);
     assert_eq!(encoding(&list), Encoding::Listpack);
     let mut list = entry(&[vec![b'x'; 94]], End::Right, limit);

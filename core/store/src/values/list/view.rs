@@ -1,8 +1,8 @@
 //! Read access to a list in either encoding.
 
-use std::iter::Rev;
+use std::ops::Range;
 
-use ringfort_collections::listpack::{self, Element, Listpack};
+use ringfort_collections::listpack::{Element, Listpack, Needle};
 use ringfort_collections::{List, list};
 
 use crate::Value;
@@ -33,11 +33,11 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// Returns the average memory per element, or 0 for a packed collection.
+    /// Returns the average uncompressed size of an element, or 0 for a packed collection.
     #[inline]
     pub fn element_bytes(self) -> usize {
         match self {
-            ListRef::Large(large) => large.memory_bytes() / large.len().max(1),
+            ListRef::Large(large) => large.expanded_bytes() / large.len().max(1),
             _ => 0,
         }
     }
@@ -46,43 +46,65 @@ impl<'a> ListRef<'a> {
         self.len() == 0
     }
 
-    /// Returns the element at `index`. A negative index counts from the end, where -1 is the last
-    /// element.
-    pub fn get(self, index: i64) -> Option<Element<'a>> {
-        match self {
-            ListRef::Small(listpack) => listpack.get(index),
-            ListRef::Large(list) => list.get(resolve(index, list.len())?),
-        }
-    }
-
-    /// Iterates forwards from `index`.
+    /// Calls `f` with the element at `index`, if there is one. A negative index counts from the end,
+    /// where -1 is the last element.
     #[inline]
-    pub fn iter_from(self, index: usize) -> Iter<'a> {
+    pub fn with_element<T>(self, index: i64, mut f: impl FnMut(Element) -> T) -> Option<T> {
+        let index = resolve(index, self.len())?;
+        let mut result = None;
+        self.walk(index..index + 1, false, |element| result = Some(f(element)));
+        result
+    }
+
+    #[inline]
+    pub fn for_each(self, f: impl FnMut(Element)) {
+        self.walk(0..self.len(), false, f);
+    }
+
+    /// Calls `f` with the elements in `range`, from its end if `is_backwards`. The range must lie
+    /// within the list.
+    #[inline]
+    pub fn walk(self, range: Range<usize>, is_backwards: bool, mut f: impl FnMut(Element)) {
+        self.walk_while(range, is_backwards, |element| {
+            f(element);
+            true
+        });
+    }
+
+    /// Like [`Self::walk`], but stops when `f` returns `false`.
+    #[inline]
+    pub fn walk_while(
+        self,
+        range: Range<usize>,
+        is_backwards: bool,
+        mut f: impl FnMut(Element) -> bool,
+    ) {
         match self {
             ListRef::Small(listpack) => {
-                let position = listpack.seek(index as i64).unwrap_or(listpack.end());
-                Iter::Small(listpack.iter_from(position))
+                _ = list::walk_listpack(listpack, range, is_backwards, &mut f)
             }
-            ListRef::Large(list) => Iter::Large(list.iter_from(index)),
+            ListRef::Large(list) => list.walk_while(range, is_backwards, f),
         }
     }
 
-    /// Iterates backwards from `index`. Yields nothing if `index` is out of range.
-    pub fn iter_back_from(self, index: usize) -> Iter<'a> {
-        match self {
-            ListRef::Small(listpack) => {
-                let end = match listpack.seek(index as i64) {
-                    Some(position) => listpack.next(position),
-                    None => listpack.first(),
-                };
-                Iter::SmallBack(listpack.iter_between(listpack.first(), end).rev())
-            }
-            ListRef::Large(list) => Iter::Large(list.iter_back_from(index)),
-        }
-    }
-
-    pub fn iter(self) -> Iter<'a> {
-        self.iter_from(0)
+    /// Calls `found` with the index of each element that equals `text`, until it returns `false`.
+    /// Examines at most `len_max` elements, from the end of the list if `is_backwards`.
+    pub fn find(
+        self,
+        text: &[u8],
+        is_backwards: bool,
+        len_max: usize,
+        mut found: impl FnMut(usize) -> bool,
+    ) {
+        let needle = Needle::new(text);
+        let len = self.len();
+        let range =
+            if is_backwards { len.saturating_sub(len_max)..len } else { 0..len.min(len_max) };
+        let mut examined = 0;
+        self.walk_while(range, is_backwards, |element| {
+            examined += 1;
+            !needle.is(element) || found(if is_backwards { len - examined } else { examined - 1 })
+        });
     }
 }
 
@@ -91,26 +113,4 @@ impl<'a> ListRef<'a> {
 pub(super) fn resolve(index: i64, len: usize) -> Option<usize> {
     let index = if index < 0 { index + len as i64 } else { index };
     usize::try_from(index).ok().filter(|index| *index < len)
-}
-
-/// An iterator over a list in either encoding.
-#[derive(Clone, Debug)]
-pub enum Iter<'a> {
-    Small(listpack::Iter<'a>),
-    SmallBack(Rev<listpack::Iter<'a>>),
-    Large(list::Iter<'a>),
-}
-
-impl<'a> Iterator for Iter<'a> {
-    type Item = Element<'a>;
-
-    // A call would return the element through memory, which takes longer than decoding it.
-    #[inline(always)]
-    fn next(&mut self) -> Option<Element<'a>> {
-        match self {
-            Iter::Small(elements) => elements.next(),
-            Iter::SmallBack(elements) => elements.next(),
-            Iter::Large(elements) => elements.next(),
-        }
-    }
 }
