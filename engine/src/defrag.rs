@@ -179,6 +179,9 @@ impl<N: Node> Worker<N> {
             return;
         }
         self.spawn(run_pass(self.task_handle()));
+        if self.id() == 0 {
+            N::on_defragmentation(self);
+        }
     }
 
     #[inline]
@@ -240,14 +243,15 @@ impl<N: Node> Worker<N> {
             slice_us = slice_us.max((URGENT_FACTOR * rested_us).min(URGENT_SLICE_US_MAX));
         }
         let started_us = monotonic_us();
-        let has_more = self.may_defragment()
-            && Scope::compacting(|| {
-                let mut has_more = pass.step(self.keyspace_mut(), STEP_WORK);
-                while has_more && monotonic_us() - started_us < slice_us {
-                    has_more = pass.step(self.keyspace_mut(), STEP_WORK);
-                }
-                has_more
-            });
+        let mut has_more = self.may_defragment();
+        while has_more {
+            // The guard passes the values that have moved to the indexes.
+            let mut worker = self.guard();
+            has_more = Scope::compacting(|| pass.step(worker.keyspace_mut(), STEP_WORK));
+            if monotonic_us() - started_us >= slice_us {
+                break;
+            }
+        }
         let took_us = monotonic_us() - started_us;
         self.keyspace_mut().stats.defrag.cpu_us += took_us;
         self.server_mut().note_latency("active-defrag-cycle", took_us);

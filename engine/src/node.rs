@@ -193,6 +193,9 @@ pub trait Node: Sized + 'static {
     /// Observes the change feed. It is called once for each atomic unit that has changed observed
     /// keys, while their stripes are still locked.
     fn on_keys_changed(worker: &mut Worker<Self>, changes: KeyChanges);
+
+    /// Called on one worker when a defragmentation pass starts, for data outside the key space.
+    fn on_defragmentation(worker: &mut Worker<Self>);
 }
 
 /// Which slots a cluster node serves.

@@ -64,7 +64,7 @@ fn query(keys: &FuzzKeyspace, catalog: &Catalog, words: &[&[u8]]) -> Option<Vec<
     let mut contents = Contents::new(Arc::clone(&request.definition), decode_context().hasher);
     keys.for_each_entry(|entry| {
         let source = Source::of(entry, request.definition.key_type);
-        contents.apply(vec![Change { key: entry.key().into(), source }], 1);
+        contents.apply(vec![Change { key: entry.key().into(), source, is_move: false }], 1);
     });
     match request.run(&Arc::new(contents), 0, Protocol::Resp3, &mut budget).ok()? {
         Answer::Complete(reply) => Some(reply),

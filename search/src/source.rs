@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ringfort_collections::Hash;
 use ringfort_collections::cow::{COUNTS_BYTES, SharedSlice};
+use ringfort_collections::defrag::{Defragment, Mover};
 use ringfort_heap::rounded_size;
 use ringfort_json::read::{self, Kind, Node, SharedDocument};
 use ringfort_resp::error::Error;
@@ -54,6 +55,16 @@ pub(crate) enum JsonStyle {
     ArrayOrScalar,
     /// Like `Array`, but missing unless `Item` would leave out values.
     Several,
+}
+
+impl Defragment for Source {
+    fn defragment(&mut self, mover: &mut Mover) {
+        match &mut self.content {
+            Content::Listpack(bytes) => _ = mover.arc_slice(bytes),
+            // These move with their keys.
+            Content::Hash(_) | Content::Json(_) => {}
+        }
+    }
 }
 
 impl Source {

@@ -37,6 +37,11 @@ impl<T: ?Sized> CopyOnWrite<T> {
         self.may_be_shared.load(Ordering::Relaxed) && Arc::strong_count(&self.value) != 1
     }
 
+    /// See [`Mover::wants`].
+    pub fn is_worth_moving(&self, mover: &mut Mover) -> bool {
+        mover.wants_arc(&self.value)
+    }
+
     /// Returns the value for writing. If it is shared, first replaces it with the result of `copy`.
     #[inline]
     fn unique(&mut self, copy: impl FnOnce(&T) -> Arc<T>) -> &mut T {
@@ -137,7 +142,7 @@ impl<T: ?Sized + std::fmt::Debug> std::fmt::Debug for CopyOnWrite<T> {
     }
 }
 
-impl<T: Default> CopyOnWrite<T> {
+impl<T: Clone + Default> CopyOnWrite<T> {
     /// Moves the allocation if that reduces fragmentation, and returns the value so that the caller
     /// can defragment its contents. Returns `None` and does nothing if it is shared. See
     /// [`Mover::arc`].
@@ -173,6 +178,11 @@ impl SharedSlice {
         let end = start.saturating_add(part.len());
         assert!(end <= owner.len() && u32::try_from(end).is_ok(), "the part is inside its owner");
         SharedSlice { owner: owner.clone().value, start: start as u32, len: part.len() as u32 }
+    }
+
+    /// Moves the allocation, unless it has another owner.
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        mover.arc_slice(&mut self.owner);
     }
 
     /// Copies `bytes` to an allocation of their own.

@@ -30,8 +30,19 @@ pub struct Mover {
     next_part: usize,
     first_part: usize,
     unfinished_at: Option<usize>,
+    sharing: Sharing,
     hits: u64,
     misses: u64,
+}
+
+/// What a [`Mover`] does with the shared parts of a value.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Sharing {
+    /// Moving one would double its memory.
+    #[default]
+    Skip,
+    Copy,
+    HasCopied,
 }
 
 impl Mover {
@@ -45,6 +56,14 @@ impl Mover {
 
     pub fn begin_value(&mut self, first_part: usize) {
         (self.next_part, self.first_part, self.unfinished_at) = (0, first_part, None);
+    }
+
+    /// Runs `f`, during which shared parts are moved too, by copying them. Returns whether any was.
+    /// The caller must then give the new value to the other owner, so that it frees the old one.
+    pub fn copying_shared(&mut self, f: impl FnOnce(&mut Mover)) -> bool {
+        self.sharing = Sharing::Copy;
+        f(self);
+        std::mem::take(&mut self.sharing) == Sharing::HasCopied
     }
 
     /// Returns the index of the value's part (page, node or chunk) at which the defragmentation
@@ -63,6 +82,10 @@ impl Mover {
 
     pub fn count_visit(&mut self) {
         self.work_left = self.work_left.saturating_sub(1);
+    }
+
+    pub fn count_copy(&mut self, bytes: usize) {
+        self.work_left = self.work_left.saturating_sub(bytes / BYTES_PER_UNIT);
     }
 
     /// Calls `f` for those parts of a value (pages, nodes, chunks) that this defragmentation step
@@ -92,7 +115,7 @@ impl Mover {
         let is_wanted = ringfort_heap::is_worth_moving(address, layout);
         if is_wanted {
             self.hits += 1;
-            self.work_left = self.work_left.saturating_sub(layout.size() / BYTES_PER_UNIT);
+            self.count_copy(layout.size());
         } else {
             self.misses += 1;
         }
@@ -153,23 +176,45 @@ impl Mover {
         *items = buffer.into();
     }
 
+    /// Returns an `Arc`'s value so that its parts can be moved, or `None` if it is shared and stays so.
+    pub fn unshared<'a, T: Clone>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
+        if self.sharing != Sharing::Skip && Arc::get_mut(arc).is_none() {
+            self.sharing = Sharing::HasCopied;
+            return Some(Arc::make_mut(arc));
+        }
+        Arc::get_mut(arc)
+    }
+
     /// Moves an `Arc` to a new allocation if that reduces fragmentation, and returns its value.
-    /// Returns `None` and does nothing if the `Arc` is shared.
-    pub fn arc<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
-        Arc::get_mut(arc)?;
+    /// Returns `None` and does nothing if the `Arc` is shared and stays so.
+    pub fn arc<'a, T: Clone + Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
+        self.unshared(arc)?;
         if self.wants_arc(arc) {
             *arc = Arc::new(std::mem::take(Arc::get_mut(arc)?));
         }
         Arc::get_mut(arc)
     }
 
-    /// Moves a slice in an `Arc` to a new allocation if that reduces fragmentation, and returns the
-    /// slice. Returns `None` if the `Arc` is shared, like [`Self::arc`].
+    /// Like [`Self::arc`], for a slice.
     pub fn arc_slice<'a, T: Clone>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
-        Arc::get_mut(arc)?;
-        if self.wants_arc(arc) {
+        let is_shared = Arc::get_mut(arc).is_none();
+        if is_shared && self.sharing == Sharing::Skip {
+            return None;
+        }
+        // Items that own allocations can be reached only in a copy.
+        if self.wants_arc(arc) || is_shared && std::mem::needs_drop::<T>() {
             *arc = Arc::from(&**arc);
+            if is_shared {
+                self.sharing = Sharing::HasCopied;
+            }
         }
         Arc::get_mut(arc)
+    }
+
+    /// Moves a boxed slice to a new allocation if that reduces fragmentation.
+    pub fn boxed_slice<T: Copy>(&mut self, items: &mut Box<[T]>) {
+        if self.wants_value(&**items) {
+            *items = Box::from(&**items);
+        }
     }
 }

@@ -6,7 +6,8 @@
 //! has no clock.
 //!
 //! Allocations shared with a snapshot or a copy are not moved. Neither are the indexes of
-//! consumer groups, because the standard library hides their nodes.
+//! consumer groups, because the standard library hides their nodes. A value that a search index
+//! shares is copied, and the change feed gives the index the copy.
 
 use ringfort_collections::defrag::Mover;
 use ringfort_heap::Scope;

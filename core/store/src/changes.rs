@@ -27,6 +27,8 @@ pub(super) struct ChangeFeed {
 pub struct KeyChanges {
     /// The keys that may have been created, modified or removed. A key may be repeated.
     pub keys: Vec<Box<[u8]>>,
+    /// The keys whose values are unchanged, but have been copied by defragmentation.
+    pub moved: Vec<Box<[u8]>>,
     /// Whether all keys have been flushed, or exchanged for others.
     pub is_replaced: bool,
     /// The slots that have received keys in bulk.
@@ -38,11 +40,12 @@ pub struct KeyChanges {
 impl KeyChanges {
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && !self.is_replaced && self.merged.is_empty()
+        self.keys.is_empty() && self.moved.is_empty() && !self.is_replaced && self.merged.is_empty()
     }
 
     pub fn append(&mut self, mut other: KeyChanges) {
         self.keys.append(&mut other.keys);
+        self.moved.append(&mut other.moved);
         self.is_replaced |= other.is_replaced;
         self.merged.append(&mut other.merged);
         self.released_bytes += other.released_bytes;
@@ -119,6 +122,12 @@ impl Database {
                 self.stripes.get(key.slot.stripe()).and_then(|data| data.find(key))
         {
             feed.record(entry, is_released);
+        }
+    }
+
+    pub(super) fn record_move(&mut self, key: &Key) {
+        if let Some(feed) = &mut self.feed {
+            feed.changes.moved.push(key.bytes.into());
         }
     }
 

@@ -361,6 +361,11 @@ impl ringfort_engine::Node for DataNode {
     fn on_keys_changed(worker: &mut Worker, changes: KeyChanges) {
         feed::observe(worker, changes);
     }
+
+    fn on_defragmentation(worker: &mut Worker) {
+        worker.node().search.indexes.iter().for_each(|index| index.request_defragmentation());
+        feed::start_indexer(worker);
+    }
 }
 
 #[cfg(test)]

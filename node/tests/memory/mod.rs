@@ -4,6 +4,8 @@ mod big_key_load;
 mod bounds;
 mod cache;
 mod cache_memory;
+mod compressed_lists;
+mod defragmentation;
 mod every_command;
 mod expiry_and_eviction;
 mod ledger;
@@ -13,6 +15,7 @@ mod overhead;
 mod release;
 mod replica_eviction;
 mod small_collections;
+mod types;
 
 use crate::common::Client;
 use crate::common::node::info_field;

@@ -1,6 +1,7 @@
 //! One value for each document, stored densely, so that sorting and scoring read no document.
 
 use ringfort_collections::cow::CopyOnWrite;
+use ringfort_collections::defrag::Mover;
 
 /// A change copies this many values if a query has a snapshot.
 const CHUNK: usize = 1024;
@@ -36,6 +37,16 @@ impl<T: Clone + Default> Column<T> {
     /// Frees the chunks that hold only documents from `end` on.
     pub fn truncate(&mut self, end: u32) {
         self.chunks.truncate((end as usize).div_ceil(CHUNK));
+    }
+
+    /// `visit` moves what a value owns.
+    pub fn defragment(&mut self, mover: &mut Mover, visit: impl Fn(&mut Mover, &mut T)) {
+        mover.parts(self.chunks.iter_mut(), |mover, chunk| {
+            if let Some(values) = chunk.defragment(mover) {
+                mover.vec(values);
+                values.iter_mut().for_each(|value| visit(mover, value));
+            }
+        });
     }
 
     /// Returns the allocated bytes, without those that the values own.

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use ringfort_collections::cow::COUNTS_BYTES;
+use ringfort_collections::defrag::{Defragment, Mover};
 use ringfort_collections::sorted_chunks::SortedChunks;
 use ringfort_heap::rounded_size;
 use ringfort_resp::error::Error;
@@ -84,6 +85,21 @@ impl PartialOrd for Start {
     #[inline]
     fn partial_cmp(&self, other: &Start) -> Option<Ordering> {
         Some(self.cmp(other))
+    }
+}
+
+impl Defragment for Dictionary {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.terms.defragment(mover);
+        self.by_hash.defragment(mover, &mut |_, ()| {});
+        self.by_start.defragment(mover, &mut |_, ()| {});
+    }
+}
+
+impl Defragment for Term {
+    fn defragment(&mut self, mover: &mut Mover) {
+        mover.arc_slice(&mut self.text);
+        self.postings.defragment(mover);
     }
 }
 

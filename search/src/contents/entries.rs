@@ -10,6 +10,8 @@
 //! | NUMERIC, GEO | two for each number or geohash |
 //! | VECTOR | the node of each vector |
 
+use ringfort_collections::defrag::{Defragment, Mover};
+
 /// A header has the section's length in its low bits, and the field's number above them.
 const LENGTH_BITS: u32 = 22;
 
@@ -134,6 +136,12 @@ impl Entries {
                 visit(Token { term: word & TERM, field, is_stem, follows_punctuation, position });
             }
         }
+    }
+}
+
+impl Defragment for Entries {
+    fn defragment(&mut self, mover: &mut Mover) {
+        mover.boxed_slice(&mut self.0);
     }
 }
 

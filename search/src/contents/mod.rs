@@ -4,6 +4,7 @@
 
 pub(crate) mod analysis;
 pub(crate) mod column;
+mod defrag;
 pub(crate) mod dictionary;
 pub(crate) mod entries;
 pub mod graphs;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use ringfort_collections::cow::COUNTS_BYTES;
+use ringfort_collections::defrag::{Defragment, Mover};
 use ringfort_collections::sorted_chunks::SortedChunks;
 use ringfort_heap::rounded_size;
 use roaring::{MultiOps, RoaringBitmap};
@@ -44,7 +45,7 @@ pub enum Postings {
     Long(Arc<LongList>),
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct LongList {
     documents: Documents,
     /// The occurrences in all documents but the `exceptions`.
@@ -211,6 +212,28 @@ impl Postings {
             }
             Postings::Long(list) => list.visit_among(documents, visit),
         }
+    }
+}
+
+impl Defragment for Postings {
+    fn defragment(&mut self, mover: &mut Mover) {
+        match self {
+            Postings::Short(postings) => _ = mover.arc_slice(postings),
+            Postings::Long(list) => {
+                let Some(list) = mover.arc(list) else { return };
+                defragment_documents(mover, &mut list.documents);
+                // A term is one part of its dictionary, and cannot have parts of its own.
+                list.exceptions.defragment(&mut Mover::new(usize::MAX), &mut |_, _| {});
+            }
+        }
+    }
+}
+
+/// A bitmap hides its allocations, so all of them are moved.
+pub fn defragment_documents(mover: &mut Mover, documents: &mut Documents) {
+    if let Some(bitmap) = mover.arc(documents) {
+        mover.count_copy(bitmap.serialized_size());
+        *bitmap = bitmap.clone();
     }
 }
 

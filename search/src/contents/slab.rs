@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ringfort_collections::cow::{COUNTS_BYTES, CopyOnWrite};
+use ringfort_collections::defrag::{Defragment, Mover};
 use ringfort_heap::rounded_size;
 use roaring::RoaringBitmap;
 
@@ -201,6 +202,32 @@ impl<T: Clone> Slab<T> {
         chunk
             .and_then(|chunk| chunk.place_mut(position.item).as_mut())
             .expect("the number is in use")
+    }
+}
+
+impl<T: Clone + Defragment> Defragment for Slab<T> {
+    fn defragment(&mut self, mover: &mut Mover) {
+        mover.parts(self.groups.iter_mut(), |mover, group| {
+            if let Some(chunks) = group.defragment(mover) {
+                mover.vec(chunks);
+            }
+        });
+        for group in self.groups.iter_mut().filter(|group| !group.is_shared()) {
+            mover.parts(group.to_mut().iter_mut(), |mover, chunk| {
+                // Moving the chunk itself would clone its items.
+                if let Some(chunk) = chunk.as_mut().filter(|chunk| !chunk.items.is_shared()) {
+                    if chunk.items.is_worth_moving(mover) {
+                        chunk.resize(chunk.places);
+                    }
+                    chunk
+                        .items
+                        .to_mut()
+                        .iter_mut()
+                        .flatten()
+                        .for_each(|item| item.defragment(mover));
+                }
+            });
+        }
     }
 }
 

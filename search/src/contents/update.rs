@@ -22,6 +22,14 @@ pub struct Change {
     pub key: Box<[u8]>,
     /// `None` if the key is gone or has another type.
     pub source: Option<Source>,
+    /// Whether only the value's address has changed. A key that the index has left out then stays out.
+    pub is_move: bool,
+}
+
+impl Change {
+    pub fn new(key: &[u8], source: Option<Source>) -> Change {
+        Change { key: key.into(), source, is_move: false }
+    }
 }
 
 /// The number of documents that one thread analyses before they are stored. Fewer than the minimum
@@ -61,7 +69,8 @@ fn vector_bytes(values: &[(usize, Values)]) -> usize {
 
 impl Contents {
     /// Applies `changes`. Up to `threads` threads analyse the documents.
-    pub fn apply(&mut self, changes: Vec<Change>, threads: usize) {
+    pub fn apply(&mut self, mut changes: Vec<Change>, threads: usize) {
+        changes.retain(|change| !change.is_move || self.find(&change.key).is_some());
         let mut changes = changes.into_iter();
         while changes.len() > 0 {
             let next: Vec<_> = changes.by_ref().take(CHUNK_LEN_MAX * threads).collect();
@@ -144,14 +153,14 @@ impl Contents {
                 continue;
             }
             budget.spend(source.value_bytes(), INDEXING_NS)?;
-            let change = Change { key: key.clone(), source: Some(source.clone()) };
+            let change = Change::new(key, Some(source.clone()));
             let analyzed = self.analyze(&change, now, None);
             contents.private().store(change, analyzed);
         }
         Ok((contents, expired))
     }
 
-    fn store(&mut self, Change { key, source }: Change, analyzed: Analyzed) {
+    fn store(&mut self, Change { key, source, .. }: Change, analyzed: Analyzed) {
         let analysis = analyzed.unwrap_or_else(|reason| {
             self.failures.count += 1;
             self.failures.last = Some((key[..].into(), reason.into()));

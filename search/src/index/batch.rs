@@ -63,7 +63,12 @@ struct QueuedKey {
 impl QueuedKey {
     /// Estimates the work for the key's latest `change`. If a long document counted as a whole, each
     /// append to it would fill the queue, and the next one would wait for a thread.
-    fn note(&mut self, Change { key, source }: &Change, definition: &Definition, hasher: &Hasher) {
+    fn note(
+        &mut self,
+        Change { key, source, .. }: &Change,
+        definition: &Definition,
+        hasher: &Hasher,
+    ) {
         self.work = CHANGE_WORK + key.len();
         let Some(source) = source else { return };
         let mut value_work = source.value_bytes().min(VALUE_WORK_MAX);
@@ -105,7 +110,10 @@ impl Batch {
         self.largest_work = self.largest_work.max(queued.work);
         self.keys.insert(hash, queued);
         match earlier {
-            Some(_) => self.changes[queued.position] = change,
+            Some(_) => {
+                let is_move = change.is_move && self.changes[queued.position].is_move;
+                self.changes[queued.position] = Change { is_move, ..change };
+            }
             None => self.changes.push(change),
         }
         earlier.is_none()

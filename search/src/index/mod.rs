@@ -22,6 +22,8 @@ use compaction::{CATCH_UP_ROUNDS_MAX, Compaction, IN_PLACE_DOCUMENTS_MAX};
 pub use pace::Backlog;
 use queue::Queue;
 pub use queue::{MemoryGauge, Progress};
+use ringfort_collections::defrag::{Defragment, Mover};
+use ringfort_heap::Scope;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
 use ringfort_store::{Cursor, Hasher};
@@ -271,11 +273,11 @@ impl Index {
         let queue = lock(&self.queue);
         !queue.is_retired()
             && !queue.is_applying()
-            && (!queue.pending.is_empty() || queue.has_graph_work)
+            && (!queue.pending.is_empty() || queue.has_graph_work || queue.defrag_part.is_some())
     }
 
     /// Applies the queue, for which it may start `threads` threads, or else spends a few
-    /// milliseconds on a graph. Returns whether there was work. It can block, and any number of
+    /// milliseconds on defragmentation and on a graph. Returns whether there was work. It can block, and any number of
     /// threads may call it. `clock` is monotonic, in microseconds.
     pub fn work(&self, threads: usize, clock: fn() -> u64) -> bool {
         let queue = lock(&self.queue);
@@ -284,11 +286,34 @@ impl Index {
         }
         if !queue.is_applying() && !queue.pending.is_empty() {
             self.apply(queue, threads, clock);
+            // A steady load of writes must not keep a pass from ending.
+            self.defragment_step();
             return true;
         }
         let has_graph_work = queue.has_graph_work;
         drop(queue);
-        has_graph_work && self.work_on_graph()
+        let has_defragmented = self.defragment_step();
+        has_graph_work && self.work_on_graph() || has_defragmented
+    }
+
+    /// Has [`Index::work`] defragment the contents, unless it does so already.
+    pub fn request_defragmentation(&self) {
+        lock(&self.queue).defrag_part.get_or_insert(0);
+    }
+
+    /// Returns whether a pass is in progress.
+    fn defragment_step(&self) -> bool {
+        /// Some hundreds of microseconds, for which a query may have to wait.
+        const STEP_WORK: usize = 4000;
+        let Some(part) = lock(&self.queue).defrag_part else { return false };
+        let mut mover = Mover::new(STEP_WORK);
+        mover.begin_value(part);
+        let mut locked = lock(&self.contents);
+        let contents = Arc::make_mut(&mut locked);
+        Scope::compacting(|| contents.defragment(&mut mover));
+        drop(locked);
+        lock(&self.queue).defrag_part = mover.unfinished_at();
+        true
     }
 
     fn work_on_graph(&self) -> bool {

@@ -57,6 +57,8 @@ pub struct Queue {
     /// These two are as of the last change of the contents.
     pub statistics: Statistics,
     pub has_graph_work: bool,
+    /// The part of the contents at which a defragmentation pass continues.
+    pub defrag_part: Option<usize>,
     gauge: MemoryGauge,
     /// This index's part of `gauge`.
     published_bytes: i64,
@@ -79,6 +81,7 @@ impl Queue {
             emptied: Signal::default(),
             statistics: Statistics::default(),
             has_graph_work: false,
+            defrag_part: None,
             gauge,
             published_bytes: 0,
             removal_counter: contents.removal_counter(),

@@ -49,7 +49,7 @@ impl Fixture {
         let database = &self.keys.keyspace.databases[0];
         let entry = database.get(&database.hasher().key(key));
         let source = entry.and_then(|entry| Source::of(entry, self.contents.definition.key_type));
-        Change { key: key.into(), source }
+        Change::new(key, source)
     }
 
     /// Runs such a command, and indexes its key.

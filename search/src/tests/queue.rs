@@ -61,10 +61,7 @@ fn a_large_vector_field_is_compacted_beside_its_batches() {
     let index = empty_index(&fixture);
     let source = fixture.change(&["HSET", "k", "v", "aaaa"]).source;
     let apply = |keys: std::ops::Range<usize>, source: &Option<Source>| {
-        let change = |key: usize| Change {
-            key: key.to_string().into_bytes().into(),
-            source: source.clone(),
-        };
+        let change = |key: usize| Change::new(key.to_string().as_bytes(), source.clone());
         index.push(keys.map(change).collect(), 0, |_| true);
         while index.work(1, || 0) {}
         CatchUp::default().attempt(&index).ok().expect("a query need not wait")
@@ -111,7 +108,7 @@ fn a_large_graph_is_compacted_while_another_thread_writes() {
             index.work(1, || 0);
         }
     };
-    let removal = |key: usize| Change { key: key.to_string().into_bytes().into(), source: None };
+    let removal = |key: usize| Change::new(key.to_string().as_bytes(), None);
     let all = (0..DOCUMENTS).map(|number| own_vector(&mut fixture, number)).collect();
     let vector_bytes = apply(all).statistics().vector_bytes;
     apply((0..REMOVED).map(removal).collect());

@@ -1,6 +1,7 @@
 //! The vector index: its slots, and the choice between a graph search and an exact scan.
 
 use ringfort_collections::cow::SharedSlice;
+use ringfort_collections::defrag::{Defragment, Mover};
 use ringfort_collections::pool::Pool;
 
 use crate::hnsw::{BEAM_MAX, Beam, Hnsw, Stop};
@@ -51,6 +52,14 @@ pub struct VectorIndex {
     /// Empty slots that the graph no longer needs.
     free: Pool<NodeId>,
     hnsw: Option<Hnsw>,
+}
+
+/// The graph stays in place, because readers take no lock. A compaction replaces it.
+impl Defragment for VectorIndex {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.nodes.defragment(mover);
+        self.free.defragment(mover, |_, _| {});
+    }
 }
 
 impl VectorIndex {

@@ -5,6 +5,7 @@
 //! clone copies about a thousand references.
 
 use ringfort_collections::cow::{CopyOnWrite, SharedSlice};
+use ringfort_collections::defrag::{Defragment, Mover};
 use ringfort_collections::pool::Pool;
 
 use crate::kernels::{ROWS_MAX, prefetch};
@@ -135,6 +136,19 @@ impl Nodes {
             for (&(id, node), sum) in group.iter().zip(sums) {
                 each(id, node, self.measure.distance_from_sum(query, node.operand(), sum));
             }
+        }
+    }
+}
+
+impl Defragment for Nodes {
+    fn defragment(&mut self, mover: &mut Mover) {
+        for pool in self.pools.defragment(mover).into_iter().flatten() {
+            let Some(pool) = pool.defragment(mover) else { continue };
+            pool.defragment(mover, |mover, node| {
+                if let Some(node) = node {
+                    node.vector.defragment(mover);
+                }
+            });
         }
     }
 }

@@ -113,7 +113,12 @@ impl ExtensionValue for Dictionary {
 
 impl Defragment for Dictionary {
     fn defragment(&mut self, mover: &mut Mover) {
-        self.all.defragment(mover, &mut |_, _| {});
+        self.all.defragment(mover, &mut |mover, Suggestion { text, payload, .. }| {
+            if Arc::get_mut(text).is_some() && mover.wants_arc(text) {
+                *text = Arc::from(&**text);
+            }
+            mover.arc_slice(payload);
+        });
     }
 }
 

@@ -36,7 +36,7 @@ fn distinct(keys: &[Box<[u8]>]) -> impl Iterator<Item = &[u8]> {
 fn change_of(database: &Database, definition: &Definition, key: &[u8]) -> Change {
     let entry = database.get(&database.hasher().key(key));
     let source = entry.and_then(|entry| Source::of(entry, definition.key_type));
-    Change { key: key.into(), source }
+    Change::new(key, source)
 }
 
 /// Queues the changes of one atomic unit.
@@ -69,13 +69,17 @@ struct Queued {
     has_removal: bool,
 }
 
-fn queue_keys(worker: &Worker, KeyChanges { keys, released_bytes, .. }: KeyChanges) -> Queued {
+fn queue_keys(
+    worker: &Worker,
+    KeyChanges { keys, moved, released_bytes, .. }: KeyChanges,
+) -> Queued {
     let database = &worker.keyspace().databases[0];
     let routes = &worker.node().search.indexes.routes;
     let mut by_index: BTreeMap<&str, Vec<Change>> = BTreeMap::new();
-    for key in distinct(&keys) {
+    let written = distinct(&keys).map(|key| (key, false));
+    for (key, is_move) in written.chain(distinct(&moved).map(|key| (key, true))) {
         for index in routes.covering(key) {
-            let change = change_of(database, &index.definition, key);
+            let change = Change { is_move, ..change_of(database, &index.definition, key) };
             by_index.entry(&index.definition.name).or_default().push(change);
         }
     }

@@ -84,7 +84,7 @@ fn cold_documents(
 
 fn document_of(entry: EntryRef, definition: &Definition) -> Option<Change> {
     let source = Source::of(entry, definition.key_type)?;
-    Some(Change { key: entry.key().into(), source: Some(source) })
+    Some(Change::new(entry.key(), Some(source)))
 }
 
 async fn run(worker: WorkerHandle, claimed: Routes) {

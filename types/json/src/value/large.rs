@@ -234,7 +234,7 @@ impl Large {
     /// Offers the runs and the large descendants to `mover`. Skips a container that is shared with
     /// a copy.
     pub fn defragment(this: &mut Arc<Large>, mover: &mut Mover) {
-        let Some(large) = Arc::get_mut(this) else { return };
+        let Some(large) = mover.unshared(this) else { return };
         large.runs.defragment(mover, |mover, runs| {
             mover.parts(runs.iter_mut(), |mover, run| _ = mover.arc_slice(&mut run.bytes));
             for child in runs.iter_mut().filter_map(|run| run.child.as_mut()) {

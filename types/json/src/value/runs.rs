@@ -133,8 +133,10 @@ impl Runs {
     /// Offers the pages to `mover`, and passes the runs of each to `visit`. Skips shared pages.
     pub fn defragment(&mut self, mover: &mut Mover, visit: impl Fn(&mut Mover, &mut [Run])) {
         visit(mover, &mut self.first_page);
-        for page in self.later_pages.iter_mut().filter_map(Arc::get_mut) {
-            visit(mover, page);
+        for page in &mut self.later_pages {
+            if let Some(page) = mover.unshared(page) {
+                visit(mover, page);
+            }
         }
         mover.parts(self.later_pages.iter_mut(), |mover, page| {
             if let Some(runs) = mover.arc(page) {
