@@ -45,6 +45,24 @@ impl ClientType {
     }
 }
 
+/// A line of CLIENT LIST. `format!` would take most of that command's time.
+struct Line(Vec<u8>);
+
+impl Line {
+    const USUAL_BYTES: usize = 448;
+
+    #[inline(always)]
+    fn text(&mut self, label: &str, value: impl AsRef<[u8]>) {
+        self.0.extend_from_slice(label.as_bytes());
+        self.0.extend_from_slice(value.as_ref());
+    }
+
+    #[inline(always)]
+    fn number(&mut self, label: &str, value: impl itoa::Integer) {
+        self.text(label, itoa::Buffer::new().format(value));
+    }
+}
+
 impl<R: Peers> Connection<R> {
     /// Returns the connection's CLIENT LIST line, without the newline. `argument_bytes` is the size
     /// of the command that it is running.
@@ -71,44 +89,43 @@ impl<R: Peers> Connection<R> {
         let waiting_bytes = output_bytes - buffer_bytes;
         let total_bytes = self.memory_bytes() + argument_bytes;
         let is_running = argument_bytes > 0 || self.wait() == Wait::Task;
-        let before = format!(
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
-             multi={queued_count} watch={} qbuf={} qbuf-free={input_free} argv-mem={} \
-             multi-mem={queued_bytes} rbs={buffer_bytes} rbp={buffer_bytes} obl={} oll={list_len} \
-             omem={waiting_bytes} tot-mem={total_bytes} events={} cmd={} user=",
-            self.id(),
-            self.peer(),
-            self.local(),
-            self.file(),
-            session.name,
-            seconds_since(self.created_ms()),
-            seconds_since(self.active_ms()),
-            flags(self),
-            session.database,
-            session.subscriptions - session.patterns,
-            session.patterns,
-            session.shard_subscriptions,
-            session.watched.len(),
-            self.input().len() - parsed_bytes,
-            argument_bytes + parsed_bytes,
-            unsent_bytes.min(REPLY_BUFFER_BYTES),
-            events(self),
-            self.last_command(),
-        );
-        let user = session.user().map_or(&b"(superuser)"[..], |user| user.name());
-        let after = format!(
-            " redir={} resp={} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={} \
-             capa={}",
-            session.redirect(),
-            if session.protocol == Protocol::Resp3 { 3 } else { 2 },
-            session.library_name,
-            session.library_version,
-            self.input_bytes(),
-            self.output_bytes(),
-            self.started_commands().saturating_sub(u64::from(is_running)),
-            if session.follows_redirects { "r" } else { "" },
-        );
-        [before.as_bytes(), user, after.as_bytes()].concat()
+        let mut line = Line(Vec::with_capacity(Line::USUAL_BYTES));
+        line.number("id=", self.id());
+        line.text(" addr=", self.peer());
+        line.text(" laddr=", self.local());
+        line.number(" fd=", self.file());
+        line.text(" name=", &*session.name);
+        line.number(" age=", seconds_since(self.created_ms()));
+        line.number(" idle=", seconds_since(self.active_ms()));
+        line.text(" flags=", flags(self));
+        line.number(" db=", session.database);
+        line.number(" sub=", session.subscriptions - session.patterns);
+        line.number(" psub=", session.patterns);
+        line.number(" ssub=", session.shard_subscriptions);
+        line.number(" multi=", queued_count);
+        line.number(" watch=", session.watched.len());
+        line.number(" qbuf=", self.input().len() - parsed_bytes);
+        line.number(" qbuf-free=", input_free);
+        line.number(" argv-mem=", argument_bytes + parsed_bytes);
+        line.number(" multi-mem=", queued_bytes);
+        line.number(" rbs=", buffer_bytes);
+        line.number(" rbp=", buffer_bytes);
+        line.number(" obl=", unsent_bytes.min(REPLY_BUFFER_BYTES));
+        line.number(" oll=", list_len);
+        line.number(" omem=", waiting_bytes);
+        line.number(" tot-mem=", total_bytes);
+        line.text(" events=", events(self));
+        line.text(" cmd=", self.last_command());
+        line.text(" user=", session.user().map_or(&b"(superuser)"[..], |user| user.name()));
+        line.number(" redir=", session.redirect());
+        line.number(" resp=", if session.protocol == Protocol::Resp3 { 3 } else { 2 });
+        line.text(" lib-name=", &*session.library_name);
+        line.text(" lib-ver=", &*session.library_version);
+        line.number(" tot-net-in=", self.input_bytes());
+        line.number(" tot-net-out=", self.output_bytes());
+        line.number(" tot-cmds=", self.started_commands().saturating_sub(u64::from(is_running)));
+        line.text(" capa=", if session.follows_redirects { "r" } else { "" });
+        line.0
     }
 
     /// Returns [`Self::list_line`] as text, for logs.

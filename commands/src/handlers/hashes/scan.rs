@@ -25,9 +25,12 @@ pub fn hscan(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     let (options, no_values) = ScanOptions::parse_with(&args.from(1), Some("novalues"), false)?;
     let hash = HashView::new(value, seen_from).expect("the type was checked");
-    cost::check_elements(options.count.min(hash.stored_len()), cost::LOOKUP, hash.element_bytes())?;
+    let visited = options.count.min(hash.stored_len());
+    cost::check_elements(visited, cost::LOOKUP, hash.element_bytes())?;
     let reply = &mut cx.reply;
-    let mut found = Vec::new();
+    // A page that doubled its way up would be copied once more. MATCH may leave most of it unused.
+    const PAGE_BYTES_MAX: usize = 256 << 10;
+    let mut found = Vec::with_capacity((2 * visited * hash.element_bytes()).min(PAGE_BYTES_MAX));
     let mut elements = 0;
     let mut page = ringfort_resp::Reply::new(&mut found, reply.protocol());
     let next = hash.scan(cursor, options.count, |name, value| {

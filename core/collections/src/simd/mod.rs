@@ -22,7 +22,23 @@ macro_rules! try_avx2 {
 
 /// Counts the set bits.
 pub fn count_ones(bytes: &[u8]) -> usize {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx512f") && is_x86_feature_detected!("avx512vpopcntdq") {
+        // SAFETY: the function requires only the two features that were just detected.
+        return unsafe { count_ones_with_avx512(bytes) };
+    }
+    count_ones_without_avx512(bytes)
+}
+
+fn count_ones_without_avx512(bytes: &[u8]) -> usize {
     try_avx2!(count_ones(bytes));
+    scalar::count_ones(bytes)
+}
+
+/// The compiler vectorizes the scalar loop, with one instruction for 64 bytes.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx512f,avx512vpopcntdq")]
+fn count_ones_with_avx512(bytes: &[u8]) -> usize {
     scalar::count_ones(bytes)
 }
 

@@ -19,6 +19,7 @@ proptest! {
     #[test]
     fn count_ones_matches_scalar(bytes in bytes(2_000)) {
         prop_assert_eq!(count_ones(&bytes), scalar::count_ones(&bytes));
+        prop_assert_eq!(count_ones_without_avx512(&bytes), scalar::count_ones(&bytes));
     }
 
     #[test]
