@@ -3,7 +3,7 @@
 
 use crate::common::append_only::run_all;
 use crate::common::client::frame;
-use crate::common::documented_commands::{SHORT_TEXTS, Values, known_commands};
+use crate::common::documented_commands::{Known, SHORT_TEXTS, Values, known_commands};
 use crate::common::replication::{Stopped, config_set, info_number_with, number};
 use crate::common::{Client, Node, Random, Reply, eventually};
 
@@ -43,24 +43,56 @@ impl Unit {
     }
 }
 
-/// Returns a call of each command that applications repeat. Those that administer the node, or
-/// leave a connection in another state, are left out.
-fn everyday_commands(client: &mut Client) -> Vec<Vec<String>> {
-    let mut random = Random::new(1);
-    let mut commands = Vec::new();
-    for known in known_commands(client) {
+/// Returns the commands that applications repeat. Those that administer the node, or leave a
+/// connection in another state, are left out.
+fn everyday_commands(client: &mut Client) -> Vec<Known> {
+    let mut commands = known_commands(client);
+    commands.retain(|known| {
         let name = known.name();
-        let info = client.call(&["COMMAND", "INFO", &name]);
-        let flags = info.members()[0].members()[2].texts();
-        let is_left_out = flags.iter().any(|flag| ["admin", "noscript"].contains(&flag.as_str()))
+        let is_left_out = has_flag(client, known, "admin")
+            || has_flag(client, known, "noscript")
             || ["ft.", "flush", "command", "memory|purge"]
                 .iter()
                 .any(|start| name.starts_with(start));
-        if !is_left_out {
-            commands.push(known.generate(&mut random, VALUES));
+        !is_left_out
+    });
+    commands
+}
+
+fn has_flag(client: &mut Client, known: &Known, flag: &str) -> bool {
+    let info = client.call(&["COMMAND", "INFO", &known.name()]);
+    info.members()[0].members()[2].texts().iter().any(|each| each == flag)
+}
+
+/// Returns a call of `known` that keeps succeeding on an empty node, if there is one.
+fn repeatable_call(client: &mut Client, known: &Known) -> Option<String> {
+    const ATTEMPTS: usize = 40;
+    let values = Values { texts: &["a", "1", "0-1", "-", "+"], ..VALUES };
+    let mut random = Random::new(1);
+    (0..ATTEMPTS).find_map(|_| {
+        let call = known.generate(&mut random, values);
+        run_all(client, &["SELECT 0", "FLUSHALL"]);
+        let replies = client.pipeline(&vec![call.clone(); 3]);
+        (!replies.iter().any(Reply::is_error)).then(|| call.join(" "))
+    })
+}
+
+/// `make compare WHAT=commands` times the commands that the next test only counts. The peers may lack
+/// the modules, whose names have a dot.
+#[test]
+fn the_benchmark_has_every_everyday_command() {
+    const LIST: &str = include_str!("../../../perf/src/scenarios/commands/every_command.txt");
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    let mut missing = Vec::new();
+    for known in everyday_commands(&mut client) {
+        let start = known.name().replace('|', " ") + " ";
+        let is_listed = LIST.lines().any(|line| format!("{line} ").starts_with(&start));
+        if !is_listed && !start.contains('.') && !has_flag(&mut client, &known, "blocking") {
+            missing.extend(repeatable_call(&mut client, &known));
         }
     }
-    commands
+    assert!(missing.is_empty(), "add these lines to every_command.txt:\n{}", missing.join("\n"));
 }
 
 /// Regression: a unit that became a task for a moment made all other clients of its keys queue, and
@@ -72,7 +104,9 @@ fn no_everyday_command_makes_the_other_clients_of_a_key_queue() {
     let mut clients = [(); 3].map(|()| node.connect());
     let commands = everyday_commands(&mut observer);
     assert!(commands.len() > 250, "{}", commands.len());
-    for command in &commands {
+    let mut random = Random::new(1);
+    for known in &commands {
+        let command = known.generate(&mut random, VALUES);
         let command: Vec<&str> = command.iter().map(String::as_str).collect();
         let request = Unit::ALL.map(|unit| unit.around(&command)).concat();
         let bytes: Vec<u8> = request.iter().flat_map(|words| frame(words)).collect();

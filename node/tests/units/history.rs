@@ -3,10 +3,13 @@
 //! Each key is a counter, so each read and write names a version. The versions, real time and the
 //! order of messages on the primary and on its replica give a graph of units, which must have no
 //! cycle. A write or message that a rollback has left behind shows as a gap or a duplicate.
+//!
+//! A unit also runs at one time, between its request and its reply. The TTLs that it sets show that.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::thread;
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::common::append_only::run_all;
 use crate::common::replication::{Server, assert_same_data, replica_of, wait_until_caught_up};
@@ -15,12 +18,16 @@ use crate::common::{Client, Node, Random, Reply, scaled};
 /// Two of them share a stripe.
 const KEYS: [&str; 4] = ["{t}a", "{t}b", "c", "d"];
 
-/// Runs the commands in its arguments, each of three words. `LOOP` outlasts a time slice.
+/// Runs the commands in its arguments, each of three words. `LOOP` outlasts a time slice, and
+/// `CLOCK` returns the time from which a TTL counts.
 const RUN: &str = "local function run(words)
     local replies = {}
     for at = 1, #words, 3 do
         local name, reply = words[at], 0
         if name == 'LOOP' then for _ = 1, 2e5 do end
+        elseif name == 'CLOCK' then
+            redis.call('SET', words[at + 1], '', 'PX', 1000000)
+            reply = redis.call('PEXPIRETIME', words[at + 1]) - 1000000
         elseif name == 'DBSIZE' or name == 'PING' then redis.call(name)
         else reply = redis.call(name, words[at + 1], words[at + 2]) end
         replies[#replies + 1] = reply
@@ -33,7 +40,7 @@ enum Step {
     Read(&'static str),
     Write(&'static str),
     Publish,
-    /// A word that [`RUN`] knows, which has no effect.
+    /// A word that [`RUN`] knows, which changes no counter.
     Other(&'static str),
 }
 
@@ -52,7 +59,7 @@ impl Step {
             Step::Read(key) => ["INCRBY", key, "0"],
             Step::Write(key) => ["INCRBY", key, "1"],
             Step::Publish => ["PUBLISH", "news", name],
-            Step::Other(word) => [word, "", ""],
+            Step::Other(word) => [word, "{t}clock", ""],
         }
     }
 }
@@ -60,11 +67,13 @@ impl Step {
 fn random_steps(random: &mut Random) -> Vec<Step> {
     let mut steps = Vec::new();
     for _ in 0..1 + random.below(5) {
-        let step = match random.below(10) {
+        let step = match random.below(12) {
             0..=2 => Step::Read(random.pick::<&str>(&KEYS)),
             3..=6 => Step::Write(random.pick::<&str>(&KEYS)),
             7 if !steps.contains(&Step::Publish) => Step::Publish,
-            _ => Step::Other(random.pick::<&str>(&["LOOP", "LOOP", "DBSIZE", "PING"])),
+            _ => Step::Other(
+                random.pick::<&str>(&["LOOP", "LOOP", "CLOCK", "CLOCK", "DBSIZE", "PING"]),
+            ),
         };
         steps.push(step);
     }
@@ -81,7 +90,8 @@ fn run_unit(client: &mut Client, random: &mut Random, name: String) -> Unit {
         steps.split_at(if is_transaction { random.below(commands + 1) } else { 0 });
     let declares_all = random.one_in(2);
     let keys: Vec<&str> = KEYS.into_iter().filter(|_| declares_all || random.one_in(2)).collect();
-    let (script, count) = (format!("{RUN} return run(ARGV)"), keys.len().to_string());
+    let script = format!("{RUN} return run(ARGV)");
+    let count = keys.len().to_string();
     let mut call = if random.one_in(4) { vec!["FCALL", "run"] } else { vec!["EVAL", &script] };
     call.extend([count.as_str()].into_iter().chain(keys));
     call.extend(scripted.iter().flat_map(|step| step.words(&name)));
@@ -90,6 +100,7 @@ fn run_unit(client: &mut Client, random: &mut Random, name: String) -> Unit {
     if is_transaction {
         request = [vec![vec!["MULTI"]], request, vec![vec!["EXEC"]]].concat();
     }
+    let began_ms = wall_clock_ms();
     let began = Instant::now();
     let reply = client.pipeline(&request).pop().unwrap();
     let ended = Instant::now();
@@ -98,7 +109,22 @@ fn run_unit(client: &mut Client, random: &mut Random, name: String) -> Unit {
     replies.extend_from_slice(of_script.members());
     assert_eq!(replies.len(), steps.len());
     let steps = steps.iter().copied().zip(replies.iter().map(Reply::integer)).collect();
-    Unit { name, steps, began, ended }
+    let unit = Unit { name, steps, began, ended };
+    assert_runs_at_one_time(&unit, began_ms..=wall_clock_ms());
+    unit
+}
+
+fn wall_clock_ms() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64
+}
+
+fn assert_runs_at_one_time(unit: &Unit, span_ms: RangeInclusive<i64>) {
+    let clocks = unit.steps.iter().filter(|(step, _)| *step == Step::Other("CLOCK"));
+    let times = BTreeSet::from_iter(clocks.map(|(_, time_ms)| *time_ms));
+    assert!(times.len() <= 1, "{unit:?}");
+    // A worker reads the clock about once per millisecond.
+    let allowed_ms = span_ms.start() - 2..=*span_ms.end();
+    assert!(times.iter().all(|time_ms| allowed_ms.contains(time_ms)), "{span_ms:?}: {unit:?}");
 }
 
 /// Returns the pairs of units whose order the versions of `key` show.
@@ -160,7 +186,8 @@ fn assert_no_cycle(units: &[Unit], pairs: &[(usize, usize)]) {
 fn run_clients(node: &Node, seed: u64) -> Vec<Unit> {
     const CLIENTS: u64 = 6;
     let run_client = |number: u64| {
-        let (mut client, mut random) = (node.connect(), Random::new(seed * CLIENTS + number));
+        let mut client = node.connect();
+        let mut random = Random::new(seed * CLIENTS + number);
         let names = (0..scaled(200)).map(|count| format!("{number}.{count}"));
         Vec::from_iter(names.map(|name| run_unit(&mut client, &mut random, name)))
     };

@@ -121,7 +121,8 @@ fn a_transaction_that_waits_for_the_node_gets_a_new_time() {
     let script = format!("{AT_GATE} return redis.call('SET', 'lock', 1, 'NX', 'PX', 100000)");
     for workers in WORKERS {
         let mut node = node(workers);
-        let (mut runner, mut client) = (node.connect(), node.connect());
+        let mut runner = node.connect();
+        let mut client = node.connect();
         run_all(&mut client, &["SET gate 1", "SET migrated 1", "CONFIG RESETSTAT"]);
         let migrate = HeldMigrate::start(&node, "migrated");
         run_all(&mut runner, &["MULTI"]);
@@ -150,7 +151,8 @@ fn a_script_that_locks_a_key_late_sees_no_earlier_time() {
     ];
     for (workers, ending) in WORKERS.into_iter().flat_map(|it| ENDINGS.map(|ending| (it, ending))) {
         let mut node = node(workers);
-        let (mut runner, mut client) = (node.connect(), node.connect());
+        let mut runner = node.connect();
+        let mut client = node.connect();
         client.run("SET gate 1");
         runner.send_command(&["EVAL", &format!("{AT_GATE} {ending}"), "1", "gate"]);
         assert!(node.wait_for_log("at the gate"));
@@ -173,7 +175,8 @@ fn keys_expire_in_order_for_a_script() {
     let script = ["EVAL", &source, "2", "gate", "earlier"];
     for (workers, can_restart) in WORKERS.into_iter().flat_map(|it| [(it, true), (it, false)]) {
         let mut node = node(workers);
-        let (mut runner, mut client) = (node.connect(), node.connect());
+        let mut runner = node.connect();
+        let mut client = node.connect();
         run_all(&mut runner, &["SET gate 1", "SET earlier 1 PX 300", "SET later 1 PX 310"]);
         if can_restart {
             runner.send_command(&script);

@@ -118,7 +118,8 @@ fn a_long_read_gets_its_key_between_long_writes() {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         for line in [[write; 2].as_slice(), &["LCS other other LEN"; 10]].concat() {
-            let (mut client, is_done) = (node.connect(), &is_done);
+            let mut client = node.connect();
+            let is_done = &is_done;
             scope.spawn(move || {
                 while !is_done.load(SeqCst) {
                     run_all(&mut client, &[line]);

@@ -49,7 +49,8 @@ fn a_pause_begins_with_its_reply() {
     const PAUSE: Duration = Duration::from_millis(200);
     let node = Node::ringfort(4);
     let script = HeldScript::start(&node);
-    let (mut admin, mut client) = (node.connect(), node.connect());
+    let mut admin = node.connect();
+    let mut client = node.connect();
     admin.send_command(&["CLIENT", "PAUSE", &PAUSE.as_millis().to_string(), "WRITE"]);
     assert_eq!(admin.read_within(PAUSE), None);
     let released = Instant::now();

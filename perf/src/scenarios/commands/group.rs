@@ -1,5 +1,7 @@
 //! The groups of workloads, and the selection of workloads with `--only`.
 
+use std::sync::LazyLock;
+
 use super::workload::Workload;
 use super::{applications, libraries, scripts, table, units};
 use crate::error::Failure;
@@ -13,13 +15,19 @@ pub struct Group {
 }
 
 /// All groups, in the order in which they are measured.
-pub const GROUPS: &[Group] = &[
-    Group { name: "command-set", workloads: table::WORKLOADS },
-    Group { name: "applications", workloads: applications::WORKLOADS },
-    Group { name: "libraries", workloads: libraries::WORKLOADS },
-    Group { name: "scripts", workloads: scripts::WORKLOADS },
-    Group { name: "units", workloads: units::WORKLOADS },
-];
+pub static GROUPS: LazyLock<[Group; 6]> = LazyLock::new(|| {
+    [
+        Group { name: "command-set", workloads: table::WORKLOADS },
+        Group { name: "applications", workloads: applications::WORKLOADS },
+        Group { name: "libraries", workloads: libraries::WORKLOADS },
+        Group { name: "scripts", workloads: scripts::WORKLOADS },
+        Group { name: "units", workloads: units::chosen().leak() },
+        Group { name: ON_REQUEST, workloads: units::every_command().leak() },
+    ]
+});
+
+/// This group takes longer than all others, so only `--only` selects it.
+const ON_REQUEST: &str = "every-command";
 
 impl Group {
     /// Returns whether the group has a workload with exactly this name.
@@ -32,11 +40,12 @@ pub fn group_of(workload: &str) -> Option<&'static str> {
     GROUPS.iter().find(|group| group.contains(workload)).map(|group| group.name)
 }
 
-/// Returns the workloads that the `--only` values select, or all if there are no values. Fails if a
+/// Returns the workloads that the `--only` values select, or the usual ones without values. Fails if a
 /// text matches no workload.
 pub fn select(only: &[String]) -> Result<Vec<&'static Workload>, Failure> {
     if only.is_empty() {
-        return Ok(all_workloads().collect());
+        let usual = GROUPS.iter().filter(|group| group.name != ON_REQUEST);
+        return Ok(usual.flat_map(|group| group.workloads).collect());
     }
     let texts: Vec<_> = only.iter().flat_map(|list| list.split(',')).map(str::trim).collect();
     for text in &texts {
@@ -80,7 +89,8 @@ mod tests {
     #[test]
     fn only_selects_by_any_of_several_substrings() {
         assert_eq!(selected_names("1 MB,=DBSIZE"), ["GET 1 MB", "SET 1 MB", "DBSIZE"]);
-        assert_eq!(select(&[]).unwrap().len(), all_workloads().count());
+        let usual = all_workloads().count() - selected_names(ON_REQUEST).len();
+        assert_eq!(select(&[]).unwrap().len(), usual);
         assert!(select(&["GET,GTE".into()]).is_err());
     }
 

@@ -32,7 +32,7 @@ const OPEN_FILES: u64 = 4096;
 ///
 /// --only selects the workloads whose name contains one of its parts, such as ZADD or "1 MB".
 /// "=NAME" selects one workload by its whole name. The parts command-set, applications,
-/// libraries, scripts and units select a group.
+/// libraries, scripts, units and every-command select a group. The last runs only if selected.
 #[derive(clap::Args)]
 pub struct Commands {
     /// Multiply the sizes of the collections and values.
@@ -59,7 +59,7 @@ impl Scenario for Commands {
              production settings, cooperating clients and values of medium size. The group \
              *libraries* imitates job queues, rate limiters and other libraries at pipeline 1, and \
              a job counts as one request. The group *scripts* uses cjson, cmsgpack, struct and large \
-             values. In the group *units*, 64 connections run scripts and \
+             values. In the groups *units* and *every-command*, 64 connections run scripts and \
              transactions on one key. Cluster mode, a full cache, an append-only file \
              (AOF) and a replica each get new servers. The replica shares the load's CPU, and its \
              CPU time is not counted. \

@@ -17,6 +17,9 @@ pub struct Variants {
     /// Skip Ringfort on two workers.
     #[arg(long)]
     one_worker: bool,
+    /// The number of workers in the second column. They share two CPUs.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..))]
+    more_workers: u8,
 }
 
 /// One column of the report.
@@ -34,7 +37,10 @@ impl Variants {
         let mut all: Vec<_> =
             setup.programs.iter().map(|program| Contender { program, workers: 1 }).collect();
         if self.count(setup.has_subject) == 2 {
-            all.insert(1, Contender { program: &setup.programs[0], workers: 2 });
+            all.insert(
+                1,
+                Contender { program: &setup.programs[0], workers: self.more_workers.into() },
+            );
         }
         all
     }
@@ -61,7 +67,12 @@ impl Variants {
 impl Contender<'_> {
     /// Starts the server. A second worker shares the load's CPU.
     pub fn start(&self, setup: &Setup, options: &[&str]) -> Result<Server, Failure> {
-        setup.start_on(self.program, &setup.both_cpus()[..self.workers], self.workers, options)
+        setup.start_on(
+            self.program,
+            &setup.both_cpus()[..self.workers.min(2)],
+            self.workers,
+            options,
+        )
     }
 }
 

@@ -72,7 +72,8 @@ impl Workload {
         const INVALID: &str = "Their files could not be parsed";
         let file = YamlLoader::load_from_str(text).ok().and_then(|mut all| all.pop());
         let file = file.ok_or(INVALID)?;
-        let (client, database) = (&file["clientconfig"], &file["dbconfig"]);
+        let client = &file["clientconfig"];
+        let database = &file["dbconfig"];
         if let Some(reason) = exclusions::reason_for(name) {
             return Err(reason);
         }
