@@ -27,7 +27,8 @@ fn field_names(node: &Node) -> Vec<String> {
 }
 
 fn assert_same_fields(ours: &Node, theirs: &Node) {
-    let (ours, theirs) = (field_names(ours), field_names(theirs));
+    let ours = field_names(ours);
+    let theirs = field_names(theirs);
     let own_fields = ["restart_status", "restart_repl_offset"].map(String::from);
     assert_eq!(ours.strip_suffix(&own_fields).unwrap_or(&ours), theirs);
 }

@@ -185,7 +185,8 @@ fn a_slow_query_times_out_and_delays_no_other_client() {
 fn a_full_cache_stays_full_and_indexed_during_a_snapshot_and_with_a_cursor() {
     let (node, mut client) = indexed(10);
     // A query that lists all documents must stay below the 1 MiB that a full node grants it.
-    let (empty, room) = (number(&node, "mem_counted_for_evict"), 2 << 20);
+    let empty = number(&node, "mem_counted_for_evict");
+    let room = 2 << 20;
     config_set(&node, "maxmemory-policy", "allkeys-lru");
     config_set(&node, "maxmemory", &(empty + room).to_string());
     write(&mut client, 0..6000);

@@ -97,7 +97,8 @@ pub fn parse_short_decimal(text: &[u8]) -> Option<f64> {
     if !(2..=16).contains(&unsigned.len()) {
         return None;
     }
-    let (mut digits, mut divisor) = (0i64, None);
+    let mut digits = 0i64;
+    let mut divisor = None;
     for &byte in unsigned {
         match byte {
             b'0'..=b'9' => {
