@@ -234,8 +234,13 @@ impl<N: Node> Worker<N> {
         if self.spend_allowance() {
             return Ok(());
         }
-        // The last two checks are slow, so they are left for a node that is over its limit.
-        if self.is_over_memory() && !may_write(self) && self.has_victims() {
+        // One sum decides. A second could include new input of other workers, and evict for a read.
+        let counted_bytes = self.counted_memory_bytes();
+        if counted_bytes <= self.settings().maxmemory {
+            self.renew_allowance(counted_bytes, false);
+            return Ok(());
+        }
+        if !may_write(self) && self.has_victims() {
             return Ok(());
         }
         self.make_room_for(caller)

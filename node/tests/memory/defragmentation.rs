@@ -45,7 +45,7 @@ fn every_type_is_compacted() {
         let node = start(workers);
         let mut client = node.connect();
         // The size of a t-digest depends only on its number of elements.
-        let len = if value_type.category == "tdigest" { 70 } else { 2 };
+        let len = if value_type.category == "tdigest" { 110 } else { 2 };
         value_type.fill(&mut client, &keys(), len, 1800 / len);
         thin_out(&mut client);
         assert_compacts(&node, value_type.add);
