@@ -49,7 +49,7 @@ pub const TYPES: [ValueType; 14] = [
     growing("topk", "TOPK.ADD KEY NUMBER", "TOPK.LIST KEY")
         .created_by("TOPK.RESERVE KEY 3 SIZE 2 0.9", 16.0),
     growing("tdigest", "TDIGEST.ADD KEY NUMBER", "TDIGEST.MAX KEY")
-        .created_by("TDIGEST.CREATE KEY", 1.0),
+        .created_by("TDIGEST.CREATE KEY COMPRESSION 1000", 1.0),
 ];
 
 impl ValueType {

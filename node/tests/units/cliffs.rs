@@ -87,7 +87,8 @@ fn the_benchmark_has_every_everyday_command() {
     let mut missing = Vec::new();
     for known in everyday_commands(&mut client) {
         let start = known.name().replace('|', " ") + " ";
-        let is_listed = LIST.lines().any(|line| format!("{line} ").starts_with(&start));
+        let mut calls = LIST.lines().map(|line| line.trim_start_matches("# "));
+        let is_listed = calls.any(|call| format!("{call} ").starts_with(&start));
         if !is_listed && !start.contains('.') && !has_flag(&mut client, &known, "blocking") {
             missing.extend(repeatable_call(&mut client, &known));
         }

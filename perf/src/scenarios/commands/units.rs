@@ -2,7 +2,7 @@
 //!
 //! - `units` has commands that have no keys, need the whole node or end early on a large value.
 //! - `every-command` has a call of each everyday command. A test generates those from the command
-//!   table, and fails if `every_command.txt` lacks one.
+//!   table, and fails if `every_command.txt` lacks one. A `#` marks a call that a peer refuses.
 //!
 //! All clients first write one counter. A unit that leaves its fast path therefore delays the others,
 //! which multiplies its cost.
@@ -40,7 +40,8 @@ pub fn every_command() -> Vec<Workload> {
         let alone = unit(format!("{command} alone"), SCRIPT, String::from(command));
         std::iter::once(alone).chain(in_each_unit(SCRIPT, command, "3 counter a b"))
     };
-    include_str!("every_command.txt").lines().flat_map(in_each_form).collect()
+    let lines = include_str!("every_command.txt").lines();
+    lines.filter(|line| !line.starts_with('#')).flat_map(in_each_form).collect()
 }
 
 fn in_each_unit(setup: &'static str, command: &str, keys: &str) -> [Workload; 4] {

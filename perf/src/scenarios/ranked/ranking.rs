@@ -84,7 +84,9 @@ impl<'a> Ranking<'a> {
             }
         }
         let gap = if lines.is_empty() { "" } else { "\n" };
-        let ratios = (1..=self.variants).map(|it| format!("ratio, {}", super::workers_label(it)));
+        // A variant's label ends with its number of workers.
+        let workers = columns[..self.variants].iter().filter_map(|it| it.rsplit(", ").next());
+        let ratios = workers.map(|workers| format!("ratio, {workers}"));
         let head: Vec<_> = ratios.chain(columns.iter().map(|it| format!("{it}, µs"))).collect();
         lines.push(format!("{gap}## {SECTION}\n\n| workload | {} |", head.join(" | ")));
         lines.push(format!("| --- |{}", " ---: |".repeat(head.len())));
