@@ -13,7 +13,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
 use ringfort_server::holds::{Actions, Cause};
-use ringfort_server::{ConnectionId, Flow, Service};
+use ringfort_server::{ConnectionId, Flow, Service, WaitCause};
 use ringfort_store::number_set::NumberSet;
 
 use crate::admission::Admission;
@@ -173,7 +173,8 @@ impl<N: Node> Client<N> {
         debug_assert!(!self.inside, "a command of a unit locks more than its row declares");
         let is_partial = || N::is_data_partial(&self.worker.borrow());
         let was_partial = is_partial();
-        let locked = lock_unless_busy(&self.worker, stripes, self.caller).await?;
+        let locking = lock_unless_busy(&self.worker, stripes, self.caller);
+        let locked = self.wait_for(WaitCause::Lock, locking).await?;
         if stripes == all_stripes() {
             self.worker.borrow_mut().count_node_lock(self.command);
         }
@@ -248,7 +249,8 @@ impl<N: Node> Client<N> {
     /// Waits until this client's writes are no longer paused.
     pub async fn wait_for_write_pause(&self) {
         if self.is_held() {
-            until(&self.worker, |worker| !worker.holds().forbid(Actions::CHANGE)).await;
+            let ended = until(&self.worker, |worker| !worker.holds().forbid(Actions::CHANGE));
+            self.wait_for(WaitCause::Hold, ended).await;
         }
     }
 

@@ -25,7 +25,7 @@ use ringfort_net::spare_threads::SpareThreads;
 use ringfort_resp::{Protocol, Reply};
 use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, Work, WorkingMemory};
 use ringfort_server::tasks::executor;
-use ringfort_server::{ConnectionId, Flow, Held, LongReply, Wait, lock};
+use ringfort_server::{ConnectionId, Flow, Held, LongReply, Wait, WaitCause, lock};
 use ringfort_store::{DatasetCharge, epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
@@ -153,7 +153,8 @@ fn start_read<N: Node>(
     // A reply that exceeds a hard limit must not be sent even in part.
     let is_streamed = worker.server().settings().reply_bytes_max(connection) == usize::MAX;
     worker.start_task(index, connection, move |client| async move {
-        let ReadPermit { compute: compute_permit, reader } = permit.await;
+        let ReadPermit { compute: compute_permit, reader } =
+            client.wait_for(WaitCause::Thread, permit).await;
         let reply = client.long_reply();
         let recipient = is_streamed.then_some(Recipient { reply: &reply, reader });
         let finished = run(&client.worker, job, compute_permit, context.protocol, recipient).await;
@@ -185,7 +186,8 @@ pub async fn run_in_unit<N: Node>(
     let worker = &unit.client.worker;
     let memory = unit.with(|worker| worker.working_memory(&command, context));
     let executor = executor(worker);
-    let compute_permit = unit.wait_for(executor.compute_permit(Work::Unit, memory)).await;
+    let permit = executor.compute_permit(Work::Unit, memory);
+    let compute_permit = unit.wait_for(WaitCause::Thread, permit).await;
     let (job, taken_entries, sizes) = unit.with(|worker| {
         let sizes = worker.sizes_before(&command);
         let before = thread_dataset_bytes();

@@ -1,8 +1,10 @@
 //! Runs the commands that involve other workers or the node's configuration, as tasks. Their
 //! handlers belong to the node ([`Node::run_command`]).
 
+use std::pin::pin;
+
 use ringfort_commands::table::{Command, Flags, NodeCommand, OwnedCommand};
-use ringfort_server::{ConnectionId, Flow, Role};
+use ringfort_server::{ConnectionId, Flow, Role, audit};
 
 use crate::client::Client;
 use crate::node::Node;
@@ -42,8 +44,8 @@ pub async fn run<N: Node>(client: Client<N>, which: NodeCommand, command: OwnedC
     let started = ringfort_net::Ticks::now();
     let id = client.id;
     let worker = client.worker.clone();
-    let result = N::run_command(client.clone(), which, &command.args).await;
-    let (reply, failed) = match result {
+    let run = pin!(N::run_command(client.clone(), which, &command.args));
+    let (reply, failed) = match audit::run(&client, &command.get(), run).await {
         Ok(reply) => (reply, false),
         Err(error) => {
             // The command came from this node's primary or its AOF. The node must learn of the

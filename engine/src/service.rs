@@ -8,7 +8,7 @@ use ringfort_core::tracking::Tracking;
 use ringfort_resp::Batch;
 use ringfort_resp::error::Error;
 use ringfort_script::FunctionFlags;
-use ringfort_server::holds::Actions;
+use ringfort_server::holds::{Actions, Causes};
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
@@ -192,6 +192,14 @@ impl<N: Node> Service for Worker<N> {
 
     fn unready_reason(&self) -> Option<&'static str> {
         N::unready_reason(self)
+    }
+
+    fn node_holds(&self) -> Causes {
+        self.shared().restrictions.causes()
+    }
+
+    fn evicted_keys(&self) -> u64 {
+        self.keyspace().stats.evicted_keys
     }
 
     async fn describe(observer: &impl Observer<Self>) -> Description {

@@ -15,6 +15,7 @@ use ringfort_commands::table::{Needs, NodeCommand, OwnedCommand};
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::LockedKeys;
 use ringfort_net::Ticks;
+use ringfort_server::WaitCause;
 use ringfort_server::conditions::until;
 use ringfort_server::tasks::next_iteration;
 use ringfort_store::number_set::NumberSet;
@@ -192,8 +193,16 @@ impl<N: Node> Unit<N> {
         self.state.is_interrupted.get()
     }
 
-    /// Awaits `other_work`, which is not part of the unit's running time.
-    pub(crate) async fn wait_for<T>(&self, other_work: impl Future<Output = T>) -> T {
+    /// Awaits `other_work`, and records that as a wait instead of the unit's running time.
+    pub(crate) async fn wait_for<T>(
+        &self,
+        cause: WaitCause,
+        other_work: impl Future<Output = T>,
+    ) -> T {
+        self.stop_clock_during(self.client.wait_for(cause, other_work)).await
+    }
+
+    async fn stop_clock_during<T>(&self, other_work: impl Future<Output = T>) -> T {
         let since = Ticks::now();
         let result = other_work.await;
         self.waited_ns.set(self.waited_ns.get() + Ticks::now().since_ns(since));
@@ -217,7 +226,7 @@ impl<N: Node> Unit<N> {
             units.slices_ns += ended.since_ns(self.resumed);
             (units.slices, units.slices_ns)
         };
-        self.wait_for(next_iteration()).await;
+        self.stop_clock_during(next_iteration()).await;
         self.resumed = Ticks::now();
         let worker = worker.borrow();
         let units = worker.units();
@@ -334,7 +343,7 @@ impl<N: Node> Unit<N> {
             }
             false
         };
-        self.wait_for(until(handle, has_ended)).await;
+        self.wait_for(WaitCause::Lock, until(handle, has_ended)).await;
     }
 
     /// Runs a command such as INFO or FLUSHALL as part of the unit, which must hold what it needs.

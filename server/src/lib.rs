@@ -13,8 +13,8 @@
 //!
 //! | directory | contains |
 //! | --- | --- |
-//! | `support` | the log, the clock, the task executor, messages, buffers |
-//! | `stats` | counters, the command logs, ACL LOG |
+//! | `support` | the log, events, the clock, the task executor, messages, buffers |
+//! | `stats` | counters, waits, the command logs, ACL LOG |
 //! | `connection` | one connection, and a worker's table of them |
 //! | `state` | settings, shared state, and the other parts of a [`Server`] |
 //! | `role` | [`Server`], [`Service`], [`Role`], tasks |
@@ -47,7 +47,7 @@ pub use event_loop::command_source::CommandSource;
 pub use event_loop::output::close_on_output_limit;
 pub use event_loop::{input, launch, reactor};
 pub use features::eviction::{enforce_client_limit, evict_stalled_clients};
-pub use features::{holds, info, memory, monitor, outgoing};
+pub use features::{audit, holds, info, memory, monitor, outgoing};
 pub use ringfort_net::os_error::{OsError, os_error_text};
 pub use role::client::{Client, start_task};
 pub use role::errors::{abort_exec, discard_transaction, lookup_error};
@@ -66,11 +66,12 @@ pub use state::stalled::OUTPUT_PAUSE_BYTES;
 pub use stats::command_log::{CommandCost, CommandLogLimits, LoggedArgumentLimits};
 pub use stats::command_stats;
 pub use stats::counters::{METERS, ServerStats};
+pub use stats::waits::WaitCause;
 pub use support::clock::{Clock, Now};
 pub use support::message::{Message, WorkerId};
 pub use support::mutex::lock;
 pub use support::warning_limiter::WarningLimiter;
-pub use support::{calls, compute, listeners, log, process, reported_version};
+pub use support::{calls, compute, events, listeners, log, process, reported_version};
 
 /// The Redis version that files and the log name, and the default of [`reported_version`]. redis-py
 /// refuses client-side caching below 7.4.

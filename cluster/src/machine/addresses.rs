@@ -35,11 +35,8 @@ impl Machine {
         node.ports = ports;
         node.flags.set(NodeFlags::NO_ADDRESS, false);
         self.todo.note_node_change();
-        let named = self.named(id);
-        self.notice(format!(
-            "Node {named} has moved to {ip}:{}",
-            ports.for_clients(self.config.tls_bus)
-        ));
+        let port = ports.for_clients(self.config.tls_bus);
+        self.notice(format!("Node {id} has moved to {ip}:{port}"));
         if has_moved {
             self.disconnect_peer(id);
             self.connect(id);

@@ -47,7 +47,8 @@ impl Machine {
             && most > 1
             && chosen == Some(self.my_id())
         {
-            self.notice(format!("Becoming a replica of {target}, which has no working replica"));
+            let named = self.named(target);
+            self.notice(format!("Becoming a replica of {named}, which has no working replica"));
             self.follow(target);
         }
     }

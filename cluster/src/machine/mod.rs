@@ -592,10 +592,17 @@ impl Machine {
         self.log(Level::Warning, text);
     }
 
-    /// Formats a node's ID and human-readable name as Redis does in its log.
+    /// Formats a node's ID, its human-readable name and its address for the log.
     fn named(&self, id: NodeId) -> String {
-        let name = self.state.node(&id).map_or("", |node| &node.announced.human_name);
-        format!("{id} ({name})")
+        let Some(node) = self.state.node(&id) else { return id.to_string() };
+        let mut text = id.to_string();
+        if !node.announced.human_name.is_empty() {
+            text += &format!(" ({})", node.announced.human_name);
+        }
+        if let Some(ip) = node.ip {
+            text += &format!(" at {ip}:{}", node.ports.for_clients(self.config.tls_bus));
+        }
+        text
     }
 
     fn myself(&self) -> &Node {

@@ -193,7 +193,11 @@ impl Machine {
         }
         for (slots, target) in moves {
             let name = self.random.id();
-            self.notice(format!("Slot migration {name}: {} slots to {target}", slots.len()));
+            self.notice(format!(
+                "Slot migration {name}: {} slots to {}",
+                slots.len(),
+                self.named(target)
+            ));
             self.remember(name, slots, self.my_id(), target, MigrationStage::Waiting);
         }
         self.start_next_move();
@@ -482,7 +486,11 @@ impl Machine {
         for (earlier, _) in in_the_way {
             self.fail_move(earlier, "The source abandoned the migration");
         }
-        self.notice(format!("Slot migration {name}: {} slots from {source}", slots.len()));
+        self.notice(format!(
+            "Slot migration {name}: {} slots from {}",
+            slots.len(),
+            self.named(source)
+        ));
         // The import replaces any earlier keys.
         self.forget_strays(&slots);
         self.strays.add_leftovers(&slots);

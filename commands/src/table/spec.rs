@@ -236,6 +236,7 @@ pub enum NodeCommand {
     SlowlogReset,
     CommandlogGet,
     CommandlogLen,
+    Eventlog,
     CommandlogReset,
     HotkeysStart,
     HotkeysStop,
@@ -298,7 +299,9 @@ impl NodeCommand {
             | PubsubShardnumsub | AclCat | AclDryrun | AclGenpass | AclGetuser | AclList
             | AclUsers | AclWhoami | SlowlogGet | SlowlogLen | CommandlogGet | CommandlogLen
             | LatencyLatest | LatencyHistory | LatencyGraph | LatencyDoctor | LatencyHistogram
-            | Info | ConfigGet | ClientList | Lastsave | Role | Wait | Waitaof => Needs::Nothing,
+            | Eventlog | Info | ConfigGet | ClientList | Lastsave | Role | Wait | Waitaof => {
+                Needs::Nothing
+            }
             _ => Needs::WholeNode,
         }
     }

@@ -17,6 +17,7 @@ use ringfort_core::keyspace::effects::Effects;
 use ringfort_net::Ticks;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
+use ringfort_server::WaitCause;
 use ringfort_server::conditions::until;
 use ringfort_server::{ConnectionId, Flow, Role, Service};
 use ringfort_store::number_set::NumberSet;
@@ -455,7 +456,7 @@ pub(super) async fn finish<N: Node>(
             Some(Asked::SendMessages) => {
                 unit.send_effects_early();
                 let has_room = |worker: &mut Worker<N>| !worker.is_publishing_backlogged();
-                unit.wait_for(until(&worker, has_room)).await;
+                unit.wait_for(WaitCause::Throttle, until(&worker, has_room)).await;
             }
             Some(Asked::Command(asked)) => {
                 if matches!(asked.command.spec.handler, Handler::Keys(_)) {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use ringfort_commands::table::Command;
 use ringfort_core::account::Reservation;
+use ringfort_server::WaitCause;
 use ringfort_server::tasks::next_iteration;
 use ringfort_store::Fingerprint;
 use ringfort_tier::Room;
@@ -55,7 +56,7 @@ pub(crate) async fn attempt_when_read<N: Node>(
             let reserved = shared.read_budget().large_in_units.reserve(reads.bytes(), LARGE_BYTES);
             reservation = Some(reads.release_during(reserved).await);
         }
-        reads.done().await;
+        unit.client.wait_for(WaitCause::Tier, reads.done()).await;
         attempted = unit.with(&mut attempt);
     }
     (attempted, reservation)

@@ -1,10 +1,11 @@
 //! Sends commands to a server in RESP2, and reads its replies.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ringfort_health::Info;
 use ringfort_resp::encode::write_command;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 
@@ -30,9 +31,6 @@ pub struct Connection {
     /// The replies that have been parsed but not returned.
     replies: VecDeque<Value>,
 }
-
-/// The text of an INFO section.
-pub struct Info(String);
 
 impl Connection {
     /// Connects and authenticates.
@@ -92,7 +90,7 @@ impl Connection {
         if info.is_empty() {
             return Err(Failure::Refused(format!("INFO has no section {section}")));
         }
-        Ok(Info(info))
+        Ok(Info::new(info))
     }
 
     /// Sends all `commands`, and returns one reply for each, including error replies.
@@ -137,49 +135,6 @@ impl Connection {
     pub fn peer_ip(&self) -> IpAddr {
         self.transport.peer_ip()
     }
-}
-
-impl Info {
-    pub fn of(reply: &Value) -> Info {
-        Info(text(reply).into_owned())
-    }
-
-    /// Whether the server has not sent even the heading of a section.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Iterates over the names and values of the fields.
-    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.lines().filter_map(|line| line.split_once(':'))
-    }
-
-    pub fn field(&self, name: &str) -> Option<&str> {
-        self.fields().find(|(own, _)| *own == name).map(|(_, value)| value)
-    }
-
-    /// Returns a numeric field, or 0 if it is absent.
-    pub fn number(&self, name: &str) -> u64 {
-        self.field(name).and_then(|value| value.parse().ok()).unwrap_or(0)
-    }
-
-    /// Returns `standalone`, `cluster` or `sentinel`, from the section `server`.
-    pub fn mode(&self) -> &str {
-        self.field("redis_mode").or(self.field("server_mode")).unwrap_or("standalone")
-    }
-
-    /// Returns the number of keys in each database that has any, from the section `keyspace`.
-    pub fn keys_by_database(&self) -> BTreeMap<u32, u64> {
-        let size_of = |(field, stats): (&str, &str)| -> Option<(u32, u64)> {
-            Some((field.strip_prefix("db")?.parse().ok()?, attribute(stats, "keys")?.parse().ok()?))
-        };
-        self.fields().filter_map(size_of).collect()
-    }
-}
-
-/// Returns the value of `name` in an INFO field of the form `name=value,name=value`.
-pub fn attribute<'a>(field: &'a str, name: &str) -> Option<&'a str> {
-    field.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Returns the text of a string reply, or an empty text for other replies.

@@ -41,6 +41,10 @@ impl Access {
     pub fn with_timeout(&self, timeout: Duration) -> Access {
         Access { timeout, ..self.clone() }
     }
+
+    pub fn with_credentials(&self, user: Option<Vec<u8>>, password: Option<Vec<u8>>) -> Access {
+        Access { user, password, ..self.clone() }
+    }
 }
 
 #[derive(Clone)]

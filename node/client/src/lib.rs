@@ -8,7 +8,8 @@ mod endpoint;
 pub mod terminal;
 mod transport;
 
-pub use connection::{Connection, Failure, Info, attribute, error_text, text};
+pub use connection::{Connection, Failure, error_text, text};
 pub use endpoint::{Access, AccessOptions, Endpoint, is_url};
+pub use ringfort_health::{Info, attribute};
 pub use ringfort_resp::value::field;
 pub use ringfort_routing::cluster_slots::Address;

@@ -128,8 +128,8 @@ impl<D: Data> Control<D> {
             }
             Action::Log { level, text } => match level {
                 Level::Verbose => ringfort_server::verbose!("{text}"),
-                Level::Notice => ringfort_server::notice!("{text}"),
-                Level::Warning => ringfort_server::warning!("{text}"),
+                Level::Notice => ringfort_server::event!(Cluster, Notice, "{text}"),
+                Level::Warning => ringfort_server::event!(Cluster, Warning, "{text}"),
             },
         }
     }

@@ -8,10 +8,10 @@
 
 use ringfort_commands::table::Command;
 use ringfort_config::AppendFsync;
-use ringfort_net::Token;
+use ringfort_net::{Ticks, Token};
 use ringfort_persistence::append_only::{AofProgress, wait_for_local_writes};
 use ringfort_replication::barrier::Until;
-use ringfort_server::{Connection, Server};
+use ringfort_server::{Connection, Server, WaitCause};
 
 use crate::ack::wake_ack_waiters;
 use crate::link::acknowledge_sync;
@@ -26,6 +26,15 @@ pub struct HeldOutput {
     bytes: Vec<u8>,
     /// The position of the first reply that a failure replaces.
     start: usize,
+    since: Ticks,
+}
+
+impl HeldOutput {
+    /// Sends the output. Its whole wait counts for `cause`, which has ended last.
+    fn send(self, server: &mut Server<impl Context>, cause: WaitCause) {
+        server.note_wait(cause, self.since, self.token);
+        server.send_kept(self.token, self.bytes);
+    }
 }
 
 /// Applies the worker's configuration. Call this at startup and after each change.
@@ -95,14 +104,15 @@ pub fn keep_output<C: Context>(
         bytes = gate::fail(cx, connection, bytes, start, reason);
     }
     let token = connection.token();
+    let since = Ticks::now();
     if let Some(Verdict::Hold { offset, until, start }) = verdict {
-        cx.replication_mut().barrier.hold(offset, until, HeldOutput { token, bytes, start });
+        cx.replication_mut().barrier.hold(offset, until, HeldOutput { token, bytes, start, since });
     } else {
         let Some(offset) = cx.persistence().aof().unstored_end() else { return Some(bytes) };
         cx.replication_mut().barrier.hold(
             offset,
             Until::Written,
-            HeldOutput { token, bytes, start: 0 },
+            HeldOutput { token, bytes, start: 0, since },
         );
         cx.persistence().aof().note_held();
     }
@@ -123,8 +133,10 @@ fn needs_rewrite<C: Context>(cx: &C, connection: &Connection<C>) -> bool {
 fn send_after_rewrite(cx: &mut impl Context, token: Token, bytes: Vec<u8>) {
     let handle = cx.task_handle();
     cx.spawn(async move {
+        let since = Ticks::now();
         let is_stored = wait_for_local_writes(&handle).await;
         let cx = &mut *handle.borrow_mut();
+        cx.server_mut().note_wait(WaitCause::Aof, since, token);
         match is_stored {
             true => cx.server_mut().send_kept(token, bytes),
             false => send_failure(cx.server_mut(), token, bytes, "the rewrite has failed"),
@@ -210,7 +222,7 @@ fn release_committed(cx: &mut impl Context) {
     let committed = cx.replication().shared.synchronous.commit.offset();
     let stored = cx.persistence().aof().stored();
     let (Replication { barrier, .. }, server) = cx.replication_and_server();
-    let send = |held: HeldOutput| server.send_kept(held.token, held.bytes);
+    let send = |held: HeldOutput| held.send(server, WaitCause::Quorum);
     let unwritten = barrier.release_committed(committed, stored, send);
     for _ in 0..unwritten {
         cx.persistence().aof().note_held();
@@ -219,7 +231,7 @@ fn release_committed(cx: &mut impl Context) {
 
 fn release_written_to(cx: &mut impl Context, offset: u64) {
     let (Replication { barrier, .. }, server) = cx.replication_and_server();
-    barrier.release_written(offset, |held| server.send_kept(held.token, held.bytes));
+    barrier.release_written(offset, |held| held.send(server, WaitCause::Aof));
 }
 
 fn release_written(cx: &mut impl Context) {
@@ -240,7 +252,9 @@ pub fn fail_uncommitted(cx: &mut impl Context, now_ms: u64, reason: Failure) {
         return;
     }
     release_committed(cx);
-    for HeldOutput { token, bytes, start } in cx.replication_mut().barrier.take_overdue(now_ms) {
+    for held in cx.replication_mut().barrier.take_overdue(now_ms) {
+        let HeldOutput { token, bytes, start, since } = held;
+        cx.server_mut().note_wait(WaitCause::Quorum, since, token);
         let Some(index) = cx.server().index_of(token) else { continue };
         let Some(mut connection) = cx.server_mut().take_connection(index) else { continue };
         let bytes = gate::fail(cx, &mut connection, bytes, start, reason);

@@ -102,7 +102,9 @@ fn close_lagging_replicas(cx: &mut impl Context, bytes_max: u64) {
         }
     }
     for (index, name, bytes) in lagging {
-        ringfort_server::warning!(
+        ringfort_server::event!(
+            Sync,
+            Warning,
             "Disconnecting replica {name}: its {bytes} bytes of lag no longer fit the container's \
              memory limit. Lower maxmemory or raise the limit."
         );

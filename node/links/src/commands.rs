@@ -9,7 +9,7 @@ use ringfort_replication::failover::REPLICAOF_REFUSED;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
-use ringfort_server::{Client, Connection, Unblock, lock};
+use ringfort_server::{Client, Unblock, audit, lock};
 
 use crate::ack::{replicas_at, replicas_synced_at, request_acks};
 use crate::failover::is_failing_over;
@@ -41,8 +41,8 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     if is_failing_over(&*client.worker.borrow()) {
         return Err(REPLICAOF_REFUSED);
     }
-    let describe = |cx: &mut C, connection: &mut Connection<C>| connection.describe(cx.now());
-    let user = client.with_connection(describe).unwrap_or_default();
+    let sender =
+        client.with_connection(|_, connection| audit::sender(connection)).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
         restart::end(&mut *client.worker.borrow_mut());
         let was_replica = shared.history.restrictions.shows_replica();
@@ -50,8 +50,10 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
             return Err(INCONSISTENT);
         }
         if was_replica {
-            ringfort_server::notice!(
-                "This node is now a primary, as requested by the client '{user}'"
+            ringfort_server::event!(
+                Role,
+                Notice,
+                "This node is now a primary, as requested by the client '{sender}'"
             );
         }
         return Ok(client.reply(|reply| reply.ok()));
@@ -77,8 +79,10 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
         );
         return Ok(client.reply(|reply| reply.simple("OK Already connected to specified master")));
     }
-    ringfort_server::notice!(
-        "This node is now a replica of {host}:{port}, as requested by the client '{user}'"
+    ringfort_server::event!(
+        Role,
+        Notice,
+        "This node is now a replica of {host}:{port}, as requested by the client '{sender}'"
     );
     follow_locked(&client.worker, host, port, Follow::Plain).await;
     Ok(client.reply(|reply| reply.ok()))

@@ -137,7 +137,7 @@ async fn run_actions<C: Context>(cx: &Handle<C>) {
         let action = lock(&shared.failover).poll_action();
         match action {
             None => return,
-            Some(FailoverAction::Log(text)) => ringfort_server::notice!("{text}"),
+            Some(FailoverAction::Log(text)) => ringfort_server::event!(Role, Notice, "{text}"),
             Some(FailoverAction::PauseWrites) => {
                 let pause = |cx: &mut C| holds::start(cx, Cause::Failover, FOREVER);
                 let number = lock(&shared.failover).waiting();

@@ -68,7 +68,9 @@ pub async fn obtain_ticket(
             Join::Redirect(other)
                 if !cx.borrow().config().cluster.cluster_enabled && !asks_takeover =>
             {
-                ringfort_server::notice!(
+                ringfort_server::event!(
+                    Role,
+                    Notice,
                     "{primary} is a replica. Following its primary {other} instead"
                 );
                 role::follow_locked(cx, other.host().to_owned(), other.port(), role::Follow::Plain)

@@ -297,12 +297,16 @@ fn find_in_backlog(
             if !missed_ttls::has_unguarded_write(missed) {
                 return Some(accepted);
             }
-            ringfort_server::notice!(
+            ringfort_server::event!(
+                Sync,
+                Notice,
                 "Replica {name} needs a full sync: it may lack hash field TTLs, and has missed a \
                  write that it would then lose"
             );
         }
-        PsyncDecision::Full(reason) => ringfort_server::notice!("{}", reason.in_words(&name)),
+        PsyncDecision::Full(reason) => {
+            ringfort_server::event!(Sync, Notice, "{}", reason.in_words(&name))
+        }
     }
     if !asked.is_fresh() {
         shared.counters.sync_partial_err.fetch_add(1, Relaxed);
@@ -322,7 +326,9 @@ fn continue_from<C: Context>(
     let shared = &cx.replication().shared;
     let from = reader.offset();
     shared.counters.sync_partial_ok.fetch_add(1, Relaxed);
-    ringfort_server::notice!(
+    ringfort_server::event!(
+        Sync,
+        Notice,
         "Replica {} gets a partial resync: {} bytes from offset {}",
         replica.name(),
         shared.history.log.end() - from,
@@ -415,8 +421,10 @@ fn take_over<C: Context>(cx: &mut C, connection: &mut Connection<C>, args: &Args
     start_task(cx, connection.index(), connection, move |client| async move {
         super::become_primary(&client.worker).await;
         let answered = client.with_connection(|cx, connection| {
-            let sender = connection.describe(cx.now());
-            ringfort_server::notice!(
+            let sender = ringfort_server::audit::sender(connection);
+            ringfort_server::event!(
+                Role,
+                Notice,
                 "This node is now a primary, after a FAILOVER from '{sender}'"
             );
             psync(cx, client.index, connection, &own.args())

@@ -131,14 +131,18 @@ fn update<T>(cx: &mut impl Context, input: impl FnOnce(&mut Restart) -> T) -> Op
     }
     shared.history.restrictions.set(Cause::Outranked, is_outranked);
     if is_outranked {
-        ringfort_server::warning!(
+        ringfort_server::event!(
+            Role,
+            Warning,
             "A replica has more data than this node has loaded. Refusing commands for up to {} \
              seconds, so that the sentinels promote it. REPLICAOF NO ONE ends that",
             RESTART_PATIENCE_MS / 1000
         );
         cx.post_all(close_replicas);
     } else {
-        ringfort_server::warning!(
+        ringfort_server::event!(
+            Role,
+            Warning,
             "No replica has taken over. Serving the loaded data, which lacks their newer writes"
         );
     }

@@ -138,7 +138,7 @@ pub(super) fn perform_feed_action<C: Context>(
         ),
         FeedAction::Online => {
             replica.ack_ms.store(cx.now().mono_ms(), Relaxed);
-            ringfort_server::notice!("Replica {name} is online");
+            ringfort_server::event!(Sync, Notice, "Replica {name} is online");
             cx.on_replica_online();
         }
     }
@@ -209,7 +209,9 @@ pub fn watch_replicas(cx: &mut impl Context) {
             Some(TimerAction::TimedOut) => {
                 let is_online = replica.stage() == ReplicaStage::Online;
                 let state = if is_online { "streaming sync" } else { "full sync" };
-                ringfort_server::warning!(
+                ringfort_server::event!(
+                    Sync,
+                    Warning,
                     "{} ({state}): {}",
                     log_text::REPLICA_TIMED_OUT,
                     replica.name()
@@ -270,7 +272,7 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
     if let Some(reader) = session.into_feed().into_reader() {
         garbage::discard(reader);
     }
-    ringfort_server::notice!("The link to replica {} has closed", replica.name());
+    ringfort_server::event!(Sync, Notice, "The link to replica {} has closed", replica.name());
     cx.replication_mut().readers.retain(|reader| *reader != index);
     publish_readers(cx);
     if let Some(transfer) = transfer {

@@ -43,7 +43,11 @@ pub async fn name_successor(cx: &Handle<impl Context>) {
         return;
     };
     let member = successor.member.expect("only cluster members are chosen");
-    ringfort_server::notice!("Asking replica {member} to take over before the shutdown");
+    ringfort_server::event!(
+        Role,
+        Notice,
+        "Asking replica {member} to take over before the shutdown"
+    );
     let mut order = Vec::new();
     let words = [&b"CLUSTER"[..], b"FAILOVER", b"FORCE", b"REPLICAID", member.as_bytes()];
     write_command(&mut order, words.into_iter());

@@ -295,7 +295,7 @@ pub fn expire_transfers(cx: &mut impl Context) {
 /// Logs `reason` and cancels `transfer`.
 pub fn cancel_because(cx: &mut impl Context, transfer: &Transfer, reason: impl std::fmt::Display) {
     let name = transfer.replica.name();
-    ringfort_server::warning!("Cancelling the full sync of replica {name}: {reason}");
+    ringfort_server::event!(Sync, Warning, "Cancelling the full sync of replica {name}: {reason}");
     transfer.cancel(cx);
 }
 

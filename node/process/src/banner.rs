@@ -23,7 +23,7 @@ pub fn version_line() -> String {
 }
 
 pub fn announce_start(loaded: &LoadedConfig) {
-    ringfort_server::notice!("Ringfort is starting");
+    ringfort_server::event!(Start, Notice, "Ringfort is starting");
     ringfort_server::notice!(
         "Ringfort version={RINGFORT_VERSION}, Redis version={REDIS_VERSION}, bits={}, pid={}",
         usize::BITS,

@@ -5,7 +5,7 @@ use ringfort_resp::text::number;
 use ringfort_resp::{Batch, Limits, Parser, RemoteError};
 use ringfort_routing::gather::Gather;
 use ringfort_routing::per_key;
-use ringfort_server::note_slow_command;
+use ringfort_server::{WaitCause, note_slow_command};
 
 use super::Proxy;
 use super::reply_order::end_wait_if_over;
@@ -108,12 +108,7 @@ impl Proxy {
             self.keep(0, upstream.kind, command, waiting, RetryTarget::Reroute, reason);
             return Ok(());
         }
-        let took_us = self.server.now().mono_us - waiting.began_us;
-        if self.server.is_slow(took_us.saturating_mul(1000))
-            && waiting.alone != Exclusivity::Blocked
-        {
-            self.note_slow(upstream.answered_command(&waiting), &waiting, took_us);
-        }
+        self.note_latency(&waiting, || upstream.answered_command(&waiting));
         upstream.forget_answered(&waiting);
         if waiting.alone != Exclusivity::No {
             self.own_upstream_answered(&waiting, reply[0] == b'-');
@@ -181,13 +176,40 @@ impl Proxy {
         self.answer(origin, format!("-{text}\r\n").as_bytes());
     }
 
-    /// Adds the RESP-encoded `commands` of a client's request to the proxy's slow log. `took_us` is
-    /// their total latency, wherever the time was spent.
+    /// Records how long a request has waited for its reply or its failure. `commands` returns its
+    /// RESP encoding for the command logs, or nothing to keep it out of them.
+    #[inline]
+    pub(super) fn note_latency<'c>(
+        &mut self,
+        waiting: &PendingCommand,
+        commands: impl FnOnce() -> &'c [u8],
+    ) {
+        let is_of_client = matches!(waiting.origin, Origin::Client { .. } | Origin::Part { .. });
+        if !is_of_client || waiting.alone == Exclusivity::Blocked {
+            return;
+        }
+        let ns = (self.server.now().mono_us - waiting.began_us).saturating_mul(1000);
+        let is_long_wait = self.server.count_wait(WaitCause::Backend, ns);
+        if self.server.is_slow(ns) {
+            self.note_slow(commands(), waiting.origin, ns, is_long_wait);
+        }
+    }
+
+    /// Adds the `commands` of a client's request to the proxy's command logs.
     #[cold]
-    fn note_slow(&mut self, commands: &[u8], waiting: &PendingCommand, took_us: u64) {
-        let Origin::Client { index, generation, .. } = waiting.origin else { return };
+    fn note_slow(&mut self, commands: &[u8], origin: Origin, ns: u64, is_long_wait: bool) {
+        let Some(Origin::Client { index, generation, .. }) = self.gathers.whole(origin) else {
+            return;
+        };
         let Some(client) = self.server.connection_of(index, generation) else { return };
         let id = client.id();
-        each_command(commands, |command| note_slow_command(self, &command, id, took_us * 1000));
+        each_command(commands, |command| {
+            if matches!(origin, Origin::Client { .. }) {
+                note_slow_command(self, &command, id, ns);
+            }
+            if is_long_wait {
+                self.server.log_wait(WaitCause::Backend, ns, command.spec.name, id);
+            }
+        });
     }
 }

@@ -1,5 +1,7 @@
 //! Dispatches a client's command: forwards it, answers it here, or refuses it.
 
+use std::pin::pin;
+
 use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand};
 use ringfort_config::{NO_SHUTDOWN, ShutdownOn};
 use ringfort_process::{acl, reconfigure};
@@ -8,7 +10,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_routing::support::{self, Support};
-use ringfort_server::{Flow, Role, commands, start_task};
+use ringfort_server::{Flow, Role, audit, commands, start_task};
 
 use super::{
     Client, Connection, Proxy, all_keys, audience, config, group_commands, info, own_upstreams,
@@ -167,7 +169,8 @@ impl Proxy {
                 let index = connection.index();
                 let command = OwnedCommand::from(*command);
                 return start_task(self, index, connection, move |client| async move {
-                    let reply = run_as_task(&client, which, &command).await;
+                    let run = pin!(run_as_task(&client, which, &command));
+                    let reply = audit::run(&client, &command.get(), run).await;
                     if matches!(which, ClientKill | AclDeluser | AclLoad | AclSetuser) {
                         own_upstreams::wait_for_abandoned_pops(&client.worker).await;
                     }

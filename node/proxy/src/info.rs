@@ -77,6 +77,10 @@ impl WorkerInfo {
                     state.trouble.take().or_else(|| upstream.trouble().map(str::to_owned));
             }
         }
+        for number in proxy.places.ejected(proxy.nodes.len()) {
+            let state = NodeState { trouble: Some("ejected".to_owned()), ..NodeState::default() };
+            nodes.insert(proxy.nodes[number].address.to_string(), state);
+        }
         WorkerInfo {
             clients: count,
             blocked_clients: blocked,

@@ -424,6 +424,7 @@ impl Proxy {
     }
 
     fn fail_waiting(&mut self, waiting: &PendingCommand, text: &str) {
+        self.note_latency(waiting, || b"");
         if waiting.alone != Exclusivity::No {
             self.own_upstream_answered(waiting, true);
         }

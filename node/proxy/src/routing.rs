@@ -167,6 +167,12 @@ impl RoutingTable {
         nodes
     }
 
+    /// Returns the numbers of those of a ring's `servers` that are out of it.
+    pub fn ejected(&self, servers: usize) -> Vec<usize> {
+        let RoutingTable::Ring(_, alive) = self else { return Vec::new() };
+        (0..servers).filter(|number| !alive.contains(&(*number as NodeNumber))).collect()
+    }
+
     /// Records `node` as a cluster slot's primary and read target, after a MOVED redirection.
     /// Returns whether the primary changed. Does nothing for other backends.
     pub fn learn(&mut self, slot: u16, node: NodeNumber) -> bool {

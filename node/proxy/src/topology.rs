@@ -2,6 +2,7 @@
 //! was misrouted. The result is distributed to every worker as a process-wide fact
 //! ([`ringfort_server::facts`]).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfort_resp::Value;
@@ -11,7 +12,7 @@ use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::facts::{self, Version};
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::{join_all, sleep_ms};
-use ringfort_server::{Scheduler, notice, warning};
+use ringfort_server::{Scheduler, event, warning};
 use ringfort_sort::ColdSort;
 
 use super::backends::{BackendTopology, Backends, Primary, Reads};
@@ -105,6 +106,7 @@ pub async fn watch(worker: Handle, began: impl FnOnce()) {
         let found = watcher.look(&worker, &shared.backends).await;
         let old = shared.view.current();
         if let Some(view) = found.filter(|view| *view != **old) {
+            report_new_primaries(&old, &view);
             let change = facts::begin(&shared.view).await;
             let put = |proxy: &mut Proxy, view: Arc<Version<TopologyView>>| proxy.place(&view);
             change.put(&worker, view, put).await;
@@ -134,6 +136,25 @@ struct Watcher {
     turn: usize,
     /// The number of consecutive failed probes of each server in a ring.
     missed: Vec<u32>,
+}
+
+fn report_new_primaries(old: &TopologyView, new: &TopologyView) {
+    let known = primaries(old);
+    if known.is_empty() {
+        return;
+    }
+    for address in primaries(new).difference(&known) {
+        event!(Backend, Notice, "Sending commands to the new primary {address}");
+    }
+}
+
+/// A ring's servers are fixed, so it has none.
+fn primaries(view: &TopologyView) -> BTreeSet<&Address> {
+    match view {
+        TopologyView::Cluster { ranges, .. } => ranges.iter().map(|it| &it.primary).collect(),
+        TopologyView::Groups(primaries) => primaries.iter().flatten().collect(),
+        TopologyView::Unknown | TopologyView::Ring(_) => BTreeSet::new(),
+    }
 }
 
 impl Watcher {
@@ -178,8 +199,12 @@ impl Watcher {
             let was_out = *missed >= MISSED_MAX;
             *missed = if time.is_some() { 0 } else { *missed + 1 };
             match (was_out, *missed >= MISSED_MAX) {
-                (false, true) => warning!("{node} is not responding; ejecting it from the ring"),
-                (true, false) => notice!("{node} is responding again; returning it to the ring"),
+                (false, true) => {
+                    event!(Backend, Warning, "{node} is not responding; ejecting it from the ring")
+                }
+                (true, false) => {
+                    event!(Backend, Notice, "{node} is responding again; returning it to the ring")
+                }
                 _ => {}
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
+use std::fmt;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
@@ -13,7 +14,7 @@ use ringfort_core::clients::pubsub::{SubscriptionKind, Version};
 use ringfort_process::configure_log;
 use ringfort_resp::text::utf8::readable;
 use ringfort_server::tasks::{Handle, blocking};
-use ringfort_server::{log, os_error_text, process, subscribe};
+use ringfort_server::{os_error_text, process, subscribe};
 
 use super::Sentinel;
 
@@ -32,12 +33,13 @@ fn may_precede_save(action: &Action) -> bool {
     )
 }
 
-fn log_level(level: Level) -> log::Level {
+/// Logs `text`. The important steps of a failover are warnings, and those are also events.
+fn report(level: Level, text: fmt::Arguments<'_>) {
     match level {
-        Level::Debug => log::Level::Debug,
-        Level::Verbose => log::Level::Verbose,
-        Level::Notice => log::Level::Notice,
-        Level::Warning => log::Level::Warning,
+        Level::Debug => ringfort_server::debug!("{text}"),
+        Level::Verbose => ringfort_server::verbose!("{text}"),
+        Level::Notice => ringfort_server::notice!("{text}"),
+        Level::Warning => ringfort_server::event!(Sentinel, Warning, "{text}"),
     }
 }
 
@@ -123,7 +125,11 @@ impl Sentinel {
                 self.server.spawn(async move { look_up(&handle, host).await });
             }
             Action::Event { level, kind, text } => {
-                log::log(log_level(level), format_args!("{kind} {}", readable(&text)));
+                match kind {
+                    // It may contain the secret name of a renamed command.
+                    "+set" => ringfort_server::warning!("{kind} {}", readable(&text)),
+                    _ => report(level, format_args!("{kind} {}", readable(&text))),
+                }
                 if level != Level::Debug {
                     let (kind, text) = (kind.as_bytes(), text.as_slice());
                     let (server, listeners) = (&mut self.server, &self.subscribers);
@@ -137,7 +143,7 @@ impl Sentinel {
                     );
                 }
             }
-            Action::Log { level, text } => log::log(log_level(level), format_args!("{text}")),
+            Action::Log { level, text } => report(level, format_args!("{text}")),
             Action::SetLogLevel(word) => {
                 let levels = [
                     LogLevel::Debug,

@@ -4,10 +4,11 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::sentinel::{CHANNEL, CommandEnv};
-use ringfort_commands::table::{Command, Handler, NodeCommand};
+use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand};
 use ringfort_config::{NO_SHUTDOWN, ShutdownOn};
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_resp::Reply;
@@ -15,7 +16,7 @@ use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_server::conditions::until;
 use ringfort_server::subscribe::{self, Change};
-use ringfort_server::{Client, Connection, Flow, Role, commands, start_task};
+use ringfort_server::{Client, Connection, Flow, Role, audit, commands, start_task};
 
 use super::{Sentinel, actions, info};
 
@@ -30,12 +31,20 @@ pub fn is_executable(directory: &Path, path: &[u8]) -> bool {
 
 /// Runs a CLIENT or ACL command on a sentinel, with the implementation that it shares with data
 /// nodes and proxies.
-async fn run_on_clients(client: Client<Sentinel>, which: NodeCommand, args: OwnedArgs) -> Vec<u8> {
-    let answer = match ringfort_process::acl::run(&client, which, &args).await {
-        None => commands::run(&client, which, &args).await,
-        answer => answer,
+async fn run_on_clients(
+    client: Client<Sentinel>,
+    which: NodeCommand,
+    command: OwnedCommand,
+) -> Vec<u8> {
+    let run = async {
+        let answer = match ringfort_process::acl::run(&client, which, &command.args).await {
+            None => commands::run(&client, which, &command.args).await,
+            answer => answer,
+        };
+        answer.expect("a sentinel command")
     };
-    answer.expect("a sentinel command").unwrap_or_else(|error| client.error(error))
+    let result = audit::run(&client, &command.get(), pin!(run)).await;
+    result.unwrap_or_else(|error| client.error(error))
 }
 
 /// Runs SENTINEL MONITOR after resolving its host name.
@@ -84,9 +93,10 @@ impl Sentinel {
             Handler::Container => Err(Error::arity(command.spec.name)),
             Handler::Keys(_) | Handler::Script(_) => unreachable!("a sentinel has no keys"),
             Handler::Node(which @ (NodeCommand::Sentinel | NodeCommand::SentinelFailover)) => {
-                self.sentinel(connection, which, &command.args)
+                let result = self.sentinel(connection, which, &command.args);
+                result.inspect(|_| audit::record(connection, command))
             }
-            Handler::Node(which) => self.node_command(connection, which, &command.args),
+            Handler::Node(which) => self.node_command(connection, which, command),
         };
         match result {
             Ok(flow) => {
@@ -137,9 +147,10 @@ impl Sentinel {
         &mut self,
         connection: &mut Connection<Sentinel>,
         which: NodeCommand,
-        args: &Args,
+        command: &Command,
     ) -> Result<Flow, Error> {
         use NodeCommand::*;
+        let args = &command.args;
         match which {
             Info => {
                 let text = info::text(self, args);
@@ -172,9 +183,9 @@ impl Sentinel {
                 return Ok(Flow::Close);
             }
             _ => {
-                let args = OwnedArgs::from(*args);
+                let command = OwnedCommand::from(*command);
                 return Ok(start_task(self, connection.index(), connection, |client| {
-                    run_on_clients(client, which, args)
+                    run_on_clients(client, which, command)
                 }));
             }
         }

@@ -46,6 +46,11 @@ fn dashboard_shows_the_quorum_and_why_writes_are_refused() {
 }
 
 #[test]
+fn dashboard_opens_with_problems_events_and_history() {
+    look("past", &[&Node::ringfort(2)]);
+}
+
+#[test]
 fn dashboard_shows_the_indexes_that_the_user_may_query() {
     look("indexes", &[&Node::ringfort(2)]);
 }

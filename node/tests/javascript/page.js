@@ -83,6 +83,7 @@ const scenes = {
     for (const [name, port, selector, text] of [
       ['cluster', member, '#slots tr', new RegExp(`${address(member)} \\(myself\\)5,46.0-546.${address(itsReplica)}`)],
       ['sentinel', sentinel, '#watched tr', `group${address(node)}ok`],
+      ['sentinel', sentinel, '#problems li', "cannot fail 'group' over: it knows no working replica"],
       ['proxy', proxy, '#backends tr', `${address(node)}ok`],
     ]) {
       const page = await open(port);
@@ -98,18 +99,35 @@ const scenes = {
     await shows(page, '#quorum tr', new RegExp(`^${address(ports[1])}[0-9a-f]{16}connected$`));
     await shows(replica, '#quorum', 'Status: replica.');
     for (const healthy of [page, replica]) {
-      assert(await healthy.locator('#alarm').isHidden());
+      assert(await healthy.locator('#problems').isHidden());
       assert.doesNotMatch(await healthy.innerText('body'), /undefined|NaN/);
     }
   },
 
   async noQuorum() {
     const page = await open(ports[0]);
-    await shows(page, '#alarm', new RegExp(`^Writes are refused: .*${address(ports[1])}`));
+    await shows(page, '#problems li', new RegExp(`^OUTAGE: this process refuses writes: .*${address(ports[1])}`));
     await shows(page, '#quorum .bad', 'disconnected');
     await picture(page, 'quorum');
     await client.call('QUORUM', 'FORCE');
-    await shows(page, '#alarm', 'Acknowledged writes can be lost');
+    await shows(page, '#problems', 'can lose acknowledged writes');
+  },
+
+  async past() {
+    await client.config('SET', 'maxmemory-policy', 'allkeys-lru');
+    await client.set('key', 'value');
+    await client.config('SET', 'maxmemory', '1');
+    await assert.rejects(client.set('key', 'value'), /OOM/);
+    await client.config('SET', 'maxmemory-policy', 'noeviction');
+    const page = await open(ports[0]);
+    await shows(page, '#problems li', /^OUTAGE: this process refuses writes \(OOM\).*raise maxmemory/);
+    await shows(page, '#events tr', /configCONFIG SET maxmemory 1, by the client/);
+    for (const title of ['Commands per second', 'Mean latency with waits', 'Memory', 'Evictions per second', 'Errors per second']) {
+      await shows(page, '#hour .note', new RegExp(`^${title}: up to [0.]*[1-9]`));
+    }
+    await picture(page, 'past');
+    await client.config('SET', 'maxmemory', '0');
+    await page.locator('#problems').waitFor({ state: 'hidden' });
   },
 
   async indexes() {
@@ -131,6 +149,7 @@ const scenes = {
     const markup = '</script><img/src=x/onerror=alert(1)><b>bold</b>';
     await client.config('SET', 'slowlog-log-slower-than', '0');
     await client.client('SETNAME', markup);
+    await client.flushall();
     await client.call('HOTKEYS', 'START', 'METRICS', '2', 'CPU', 'NET');
     await client.set(markup, Buffer.from([0xff, 0x1b, 0x0a]));
     await client.call('FT.CREATE', markup, 'SCHEMA', 'name', 'TAG');
@@ -140,6 +159,7 @@ const scenes = {
     const page = await open(ports[0]);
     await shows(page, '#slow code', `set ${markup} \\xff\\x1b\\n`);
     await shows(page, '#slow td', new RegExp(`:\\d+ </script>`));
+    await shows(page, '#events code', `name=${markup}`);
     await shows(page, '#hot code', markup);
     await shows(page, '#indexes code', markup);
     await shows(page, '#replication td', '<b>replica</b>');
@@ -153,6 +173,8 @@ const scenes = {
     await client.config('SET', 'requirepass', 'other', 'http-enabled', 'yes');
     const page = await open(ports[0], { httpCredentials: { username: 'ann', password: 'secret' } });
     await shows(page, '#slow', 'may not run SLOWLOG GET');
+    await shows(page, '#events', 'may not run EVENTLOG');
+    await shows(page, '#waits', 'may not run COMMANDLOG GET');
     await shows(page, '#hot', 'may not run HOTKEYS GET');
     await page.click('#sample');
     await shows(page, '#sampled', 'permission to run MONITOR');

@@ -118,7 +118,8 @@ fn directories_of_the_server_are_acyclic() {
     let files = sources_of("server");
     let rooms: BTreeSet<&String> = files.iter().filter_map(|(room, _)| room.first()).collect();
     // A file at the top, or an import through the crate's re-exports, could hide a cycle.
-    let macros = ["debug", "fields", "info", "log", "notice", "verbose", "warning"];
+    let macros =
+        ["debug", "event", "events", "fields", "info", "log", "notice", "verbose", "warning"];
     for (room, file) in &files {
         assert!(!room.is_empty() || file.ends_with("lib.rs"), "{file:?} is in no directory");
         for import in imports(room, file) {

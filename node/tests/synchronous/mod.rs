@@ -14,7 +14,7 @@ mod recovery;
 mod restarts;
 mod sentinels;
 mod settings;
-mod shard;
+pub mod shard;
 mod side_effects;
 mod slot_ownership;
 mod uncommitted;

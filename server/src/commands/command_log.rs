@@ -39,7 +39,7 @@ pub async fn run<R: Role>(
     }
 }
 
-fn parse_count(text: &[u8]) -> Result<usize, Error> {
+pub(super) fn parse_count(text: &[u8]) -> Result<usize, Error> {
     match number::parse_integer(text) {
         Some(-1) => Ok(usize::MAX),
         Some(count @ 0..) => Ok(count as usize),
@@ -48,8 +48,13 @@ fn parse_count(text: &[u8]) -> Result<usize, Error> {
 }
 
 fn parse_kind(args: &Args, at: usize) -> Result<CommandLogKind, Error> {
-    use CommandLogKind::{LargeReply, LargeRequest, Slow};
-    let kinds = [("slow", Slow), ("large-request", LargeRequest), ("large-reply", LargeReply)];
+    use CommandLogKind::{LargeReply, LargeRequest, Slow, Wait};
+    let kinds = [
+        ("slow", Slow),
+        ("large-request", LargeRequest),
+        ("large-reply", LargeReply),
+        ("wait", Wait),
+    ];
     let error = "ERR type should be one of the following: slow, large-request, large-reply";
     args.choice(at, &kinds).ok_or(Error::new(error))
 }

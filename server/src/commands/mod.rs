@@ -4,6 +4,7 @@ mod client;
 mod client_filter;
 mod clients;
 mod command_log;
+mod event_log;
 mod latency;
 mod lolwut;
 mod session;
@@ -21,7 +22,7 @@ use crate::role::client::Client;
 use crate::role::operations::Role;
 
 /// Runs a command that concerns the clients of all workers: CLIENT LIST, KILL, PAUSE, UNPAUSE,
-/// UNBLOCK and TRACKING, SLOWLOG, COMMANDLOG, LATENCY or MONITOR. Returns `None` if `which` is not
+/// UNBLOCK and TRACKING, SLOWLOG, COMMANDLOG, EVENTLOG, LATENCY or MONITOR. Returns `None` if `which` is not
 /// such a command.
 pub async fn run<R: Role>(
     client: &Client<R>,
@@ -37,6 +38,7 @@ pub async fn run<R: Role>(
         ClientUnblock => clients::unblock(client, &args.args()).await,
         SlowlogGet | SlowlogLen | SlowlogReset | CommandlogGet | CommandlogLen
         | CommandlogReset => command_log::run(client, which, args).await,
+        Eventlog => event_log::list(client, &args.args()),
         LatencyLatest => Ok(latency::latest(client).await),
         LatencyHistory => Ok(latency::history(client, args).await),
         LatencyReset => Ok(latency::reset(client, args).await),

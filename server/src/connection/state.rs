@@ -24,6 +24,7 @@ use crate::connection::invalidations::Invalidations;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::Peers;
 use crate::connection::session::Session;
+use crate::stats::waits::WaitCause;
 use crate::support::activity::ConnectionActivity;
 
 /// The reason why a connection's input is not being processed.
@@ -53,6 +54,19 @@ pub enum Wait {
 }
 
 impl Wait {
+    /// Returns what a command that has yet to start is waiting for. A proxy's wait for its backends
+    /// is measured for each reply instead.
+    pub(crate) fn cause(self) -> Option<WaitCause> {
+        match self {
+            Wait::Stripes => Some(WaitCause::Lock),
+            Wait::Executor => Some(WaitCause::Thread),
+            Wait::Disk => Some(WaitCause::Tier),
+            Wait::Backlog => Some(WaitCause::Throttle),
+            Wait::Paused => Some(WaitCause::Hold),
+            Wait::None | Wait::Remote | Wait::Task | Wait::Output | Wait::NextIteration => None,
+        }
+    }
+
     /// Returns whether the server has postponed the connection's input for its own reasons, and not
     /// because of the client or its command.
     pub(crate) fn defers_input(self) -> bool {

@@ -69,7 +69,7 @@ impl<R: Peers> Connections<R> {
             ConnectionId(entries.len() as u32 - 1)
         });
         let generation = entries[index.0 as usize].generation;
-        (index, Token(u64::from(generation) << 32 | u64::from(index.0)))
+        (index, index.token(generation))
     }
 
     pub fn insert(&mut self, index: ConnectionId, mut connection: Box<Connection<R>>) {

@@ -117,7 +117,13 @@ pub fn resumed<R: Role>(role: &mut R, index: ConnectionId) {
         release_held(role, &connection);
         return settle_link(role, index, connection);
     }
+    // New input may have run since the connection was resumed, and be waiting now.
+    let has_ended = connection.wait() == Wait::None;
+    let ended_wait = if has_ended { role.server_mut().end_open_wait(index) } else { None };
     run_kept::<R, FromClient>(role, index, &mut connection);
+    if let Some(wait) = ended_wait {
+        role.server_mut().settle_wait(index, wait);
+    }
     release_held(role, &connection);
     if connection.input().is_empty() {
         // A task may have taken the last commands.
@@ -326,6 +332,11 @@ fn run_input<R: Role, S: CommandSource<R>>(
                     // The wait for output begins before the command is dispatched.
                     if wait != Wait::Output {
                         connection.note_retry();
+                    }
+                    if !S::IS_TRUSTED
+                        && let Some(cause) = wait.cause()
+                    {
+                        role.server_mut().open_wait(connection, cause);
                     }
                     (wait, if at == 0 { 0 } else { batch.end(at - 1) })
                 }

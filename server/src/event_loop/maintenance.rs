@@ -8,6 +8,7 @@ use ringfort_net::Trim;
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PendingReplies;
 use crate::event_loop::balancing::Balancing;
+use crate::event_loop::recorder::Recorder;
 use crate::features::memory::{HeapMaintenance, trim_buffers};
 use crate::features::{eviction, holds, outgoing, tracking};
 use crate::role::operations::Role;
@@ -25,6 +26,7 @@ pub(crate) struct Maintenance {
     trim_due_us: u64,
     heaps: HeapMaintenance,
     balancing: Balancing,
+    recorder: Recorder,
 }
 
 impl Maintenance {
@@ -56,8 +58,10 @@ impl Maintenance {
             return;
         }
         let period_us = (1_000_000 / server.settings().hz.max(1)).min(PERIOD_US_MAX);
+        let late_us = if self.due_us == 0 { 0 } else { server.now().mono_us - self.due_us };
         self.due_us = server.now().mono_us + period_us;
         measure(server);
+        self.recorder.run(role, late_us / 1000);
         self.balancing.run(role);
         holds::close_departed(role);
         holds::end_due(role);

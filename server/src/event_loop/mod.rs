@@ -10,4 +10,5 @@ pub mod launch;
 pub mod maintenance;
 pub mod output;
 pub mod reactor;
-pub mod renamed;
+pub mod recorder;
+mod renamed;

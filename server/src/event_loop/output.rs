@@ -177,10 +177,14 @@ impl<R: Role> Server<R> {
         if let Some(connection) = self.connection(index) {
             let id = connection.id();
             let peer = connection.peer();
-            crate::warning!(
+            let text = format!(
                 "Disconnecting client id={id} addr={peer}: its replies exceed the output buffer \
                  limit"
             );
+            match connection.kind().is_replica() {
+                true => crate::event!(Sync, Warning, "{text}"),
+                false => crate::warning!("{text}"),
+            }
         }
     }
 }

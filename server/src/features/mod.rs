@@ -1,5 +1,6 @@
 //! Features that all roles share, built on [`crate::role`].
 
+pub mod audit;
 pub mod eviction;
 pub mod holds;
 pub mod info;

@@ -2,6 +2,7 @@
 //! the HTTP client's permissions.
 
 use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_commands::table::ProcessRole;
@@ -15,11 +16,17 @@ use crate::role::tasks::on_worker;
 use crate::stats::command_log::{CommandLogEntry, CommandLogKind};
 use crate::stats::command_stats::CommandTotals;
 use crate::stats::counters::ServerStats;
+use crate::stats::history::Period;
 use crate::stats::latency::LatencyMonitor;
+use crate::stats::waits::WaitHistograms;
+use crate::support::events::{self, Event};
 use crate::support::executor::next_iteration;
+use crate::support::mutex::lock;
 
 /// The number of slow log entries shown on the dashboard.
 const SLOW_ENTRIES: usize = 20;
+/// The number of events shown on the dashboard.
+const EVENTS: usize = 50;
 
 #[derive(Default)]
 pub struct MonitoringData {
@@ -35,6 +42,13 @@ pub struct MonitoringData {
     /// The latest slow log entries, newest first. `None` if the user may not read them.
     pub slow: Option<Vec<CommandLogEntry>>,
     pub slow_length: Option<usize>,
+    pub waits: WaitHistograms,
+    /// The latest long waits, newest first. `None` for metrics, or if the user may not read them.
+    pub long_waits: Option<Vec<CommandLogEntry>>,
+    /// Likewise the latest events.
+    pub events: Option<Vec<Event>>,
+    /// The last hour, as in [`History::periods`](crate::stats::history::History::periods).
+    pub history: Vec<(Period, u64)>,
 }
 
 /// The load of one worker. Rates are averaged over its last 16 maintenance ticks.
@@ -56,6 +70,10 @@ impl MonitoringData {
             slow_length: http_client.may_run("SLOWLOG LEN").then_some(0),
             ..MonitoringData::default()
         };
+        if http_client.is_page() {
+            figures.long_waits = http_client.may_run("COMMANDLOG GET -1 wait").then(Vec::new);
+            figures.events = http_client.may_run("EVENTLOG").then(|| events::latest(EVENTS));
+        }
         let worker = &http_client.client.worker;
         let workers = figures.add_process(worker.borrow().server());
         let slow_entries = if http_client.is_page() { SLOW_ENTRIES } else { 1 };
@@ -81,6 +99,7 @@ impl MonitoringData {
         self.percentiles.clone_from(&server.settings().latency_percentiles);
         self.databases =
             if R::AUDIENCE == ProcessRole::OfData { server.settings().databases } else { 0 };
+        self.history = lock(&server.shared().history).periods(server.now().mono_ms());
         server.workers()
     }
 
@@ -100,10 +119,19 @@ impl MonitoringData {
         let length_max = server.settings().slow_log.entries_max;
         self.slow_length = self.slow_length.map(|length| (length + log.len()).min(length_max));
         if let Some(slow) = &mut self.slow {
-            slow.extend(log.iter().take(slow_entries).cloned());
-            slow.cold_sort_by_key(|entry| Reverse(entry.id));
-            slow.truncate(slow_entries.min(length_max));
+            merge(slow, log, slow_entries.min(length_max));
+        }
+        self.waits.add(server.waits());
+        if let Some(waits) = &mut self.long_waits {
+            merge(waits, server.command_logs().entries(CommandLogKind::Wait), slow_entries);
         }
         self
     }
+}
+
+/// Keeps the newest `count` entries of `merged` and one worker's `log`.
+fn merge(merged: &mut Vec<CommandLogEntry>, log: &VecDeque<CommandLogEntry>, count: usize) {
+    merged.extend(log.iter().take(count).cloned());
+    merged.cold_sort_by_key(|entry| Reverse(entry.id));
+    merged.truncate(count);
 }

@@ -7,6 +7,7 @@ use ringfort_web::metrics::{Exposition, InfoConverter};
 use super::figures::{MonitoringData, WorkerLoad};
 use crate::role::tasks::Steps;
 use crate::stats::command_stats::CommandCounter;
+use crate::stats::waits::{BOUNDS_US, CAUSE_NAMES, WaitHistogram};
 
 /// Renders the node's statistics in the Prometheus text format. The response body is the
 /// concatenation of the returned strings.
@@ -38,6 +39,12 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
             .add(&[("err", code)], *count as f64);
     }
     add_slow(&mut out, &figures);
+    if figures.shows_histograms {
+        for (cause, histogram) in CAUSE_NAMES.into_iter().zip(&figures.waits.0) {
+            steps.next().await;
+            add_waits(&mut out, cause, histogram);
+        }
+    }
     out.into_parts()
 }
 
@@ -98,6 +105,20 @@ fn add_latencies(
         histogram.add_as("_sum", &[command], sum_us);
         histogram.add_as("_count", &[command], timed);
     }
+}
+
+fn add_waits(out: &mut Exposition, cause: &str, waits: &WaitHistogram) {
+    let help = "Time that commands have waited instead of running.";
+    let mut histogram = out.metric("ringfort_wait_seconds", Histogram, help);
+    let cause = ("cause", cause);
+    let bounds = BOUNDS_US.iter().map(|us| (*us as f64 / 1e6).to_string());
+    let mut total = 0.0;
+    for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(waits.buckets) {
+        total += count as f64;
+        histogram.add_as("_bucket", &[cause, ("le", &bound)], total);
+    }
+    histogram.add_as("_sum", &[cause], waits.ns as f64 / 1e9);
+    histogram.add_as("_count", &[cause], total);
 }
 
 fn add_slow(out: &mut Exposition, figures: &MonitoringData) {

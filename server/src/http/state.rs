@@ -1,9 +1,13 @@
 //! `/state`: the dashboard's data, as JSON. Only the dashboard of the same version reads it.
 
+use ringfort_health::Info;
+use ringfort_sort::ColdSort;
 use serde_json::{Value, json};
 
 use super::figures::MonitoringData;
 use crate::role::tasks::Steps;
+use crate::stats::command_log::CommandLogEntry;
+use crate::stats::history::Period;
 
 /// The names of clients and indexes are truncated to this many characters.
 const NAME_LETTERS_MAX: usize = 128;
@@ -31,13 +35,19 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
     });
     out.array("commands", commands).await;
     if let Some(slow) = &figures.slow {
-        let entries = slow.iter().map(|entry| {
-            let args: Vec<_> = entry.args.iter().map(|arg| readable(arg)).collect();
-            let name: String = entry.name.chars().take(NAME_LETTERS_MAX).collect();
-            json!({ "at_us": entry.at_us, "took_us": entry.value, "args": args, "peer": entry.peer, "name": name })
-        });
-        out.array("slow", entries).await;
+        out.array("slow", slow.iter().map(log_entry)).await;
     }
+    if let Some(waits) = &figures.long_waits {
+        out.array("waits", waits.iter().map(log_entry)).await;
+    }
+    if let Some(events) = &figures.events {
+        let events = events.iter().map(
+            |event| json!({ "at_us": event.at_us, "kind": event.kind.name(), "text": event.text }),
+        );
+        out.array("events", events).await;
+    }
+    out.array("problems", problems(&figures.description.info)).await;
+    out.array("history", figures.history.iter().map(period)).await;
     if let Some(rankings) = &figures.description.hot_keys {
         let rankings = rankings.iter().map(|ranking| {
             let keys = ranking.keys.iter().map(|(name, amount)| json!([readable(name), amount]));
@@ -60,6 +70,31 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
     }
     out.parts.push("}".to_owned());
     out.parts
+}
+
+fn log_entry(entry: &CommandLogEntry) -> Value {
+    let args: Vec<_> = entry.args.iter().map(|arg| readable(arg)).collect();
+    let name: String = entry.name.chars().take(NAME_LETTERS_MAX).collect();
+    json!({ "at_us": entry.at_us, "took_us": entry.value, "args": args, "peer": entry.peer, "name": name })
+}
+
+fn problems(info: &str) -> impl Iterator<Item = Value> + use<> {
+    let mut problems = ringfort_health::problems(&Info::new(info));
+    problems.cold_sort();
+    problems.into_iter().map(|problem| {
+        json!({ "severity": problem.severity.name(), "text": problem.text, "remedy": problem.check.remedy() })
+    })
+}
+
+fn period((period, ms): &(Period, u64)) -> Value {
+    json!({
+        "ms": ms,
+        "commands": period.counts.commands,
+        "command_ns": period.counts.command_ns,
+        "evicted_keys": period.counts.evicted_keys,
+        "errors": period.counts.errors,
+        "memory_bytes": period.peak_memory_bytes,
+    })
 }
 
 /// Converts bytes to a string, escaping invalid UTF-8 as redis-cli does.

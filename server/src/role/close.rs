@@ -24,6 +24,9 @@ pub(crate) fn kill<R: Role>(role: &mut R, index: ConnectionId, by: u64) {
 /// Closes connection `index` immediately and releases its session's state; see
 /// [`Role::close_connection`].
 pub(crate) fn close<R: Role>(role: &mut R, index: ConnectionId) {
+    if let Some(wait) = role.server_mut().end_open_wait(index) {
+        role.server_mut().settle_wait(index, wait);
+    }
     role.server_mut().name_log_entries();
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;

@@ -16,3 +16,4 @@ pub mod server;
 pub mod service;
 mod suspension;
 pub mod tasks;
+mod waits;

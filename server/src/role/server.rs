@@ -35,6 +35,7 @@ use crate::stats::command_log::{CommandLogKind, CommandLogs};
 use crate::stats::command_stats::CommandStats;
 use crate::stats::counters::{Meter, ServerStats};
 use crate::stats::latency::LatencyMonitor;
+use crate::stats::waits::{OpenWait, WaitHistograms};
 use crate::support::activity::Activity;
 use crate::support::buffer_pool::BufferPool;
 use crate::support::calls::Calls;
@@ -80,6 +81,9 @@ pub struct Server<R: Service> {
     command_stats: CommandStats,
     command_logs: CommandLogs,
     latency: LatencyMonitor,
+    waits: WaitHistograms,
+    /// By connection index. It grows only for connections that have had to wait.
+    open_waits: Vec<Option<OpenWait>>,
     stats: ServerStats,
     meter: Meter,
     time_budget: TimeBudget,
@@ -141,6 +145,8 @@ impl<R: Service> Server<R> {
             command_stats: CommandStats::default(),
             command_logs: CommandLogs::default(),
             latency: LatencyMonitor::default(),
+            waits: WaitHistograms::default(),
+            open_waits: Vec::new(),
             stats: ServerStats::default(),
             meter: Meter::default(),
             time_budget: TimeBudget::new(),
@@ -310,6 +316,20 @@ impl<R: Service> Server<R> {
     #[inline]
     pub(crate) fn latency_mut(&mut self) -> &mut LatencyMonitor {
         &mut self.latency
+    }
+
+    pub(crate) fn waits(&self) -> &WaitHistograms {
+        &self.waits
+    }
+
+    #[inline]
+    pub(crate) fn waits_mut(&mut self) -> &mut WaitHistograms {
+        &mut self.waits
+    }
+
+    #[inline]
+    pub(crate) fn open_waits_mut(&mut self) -> &mut Vec<Option<OpenWait>> {
+        &mut self.open_waits
     }
 
     #[inline]
@@ -660,6 +680,7 @@ impl<R: Service> Server<R> {
     /// Resets this worker's client, network, command and error statistics, for CONFIG RESETSTAT.
     pub fn reset_statistics(&mut self) {
         self.stats = ServerStats::default();
+        self.waits = WaitHistograms::default();
         self.command_stats = CommandStats::default();
         self.command_stats.track_latency = self.settings.latency_tracking;
     }

@@ -16,6 +16,7 @@ use crate::role::client::Client;
 use crate::role::errors::reject;
 use crate::role::operations::Role;
 use crate::role::server::Server;
+use crate::state::holds::Causes;
 use crate::stats::command_log::CommandCost;
 use crate::support::executor::Tasks;
 
@@ -257,6 +258,16 @@ pub trait Service: Peers {
     /// Returns why clients should not be sent here yet, as a sentence.
     fn unready_reason(&self) -> Option<&'static str> {
         None
+    }
+
+    /// Returns the holds of the whole node, which make commands fail.
+    fn node_holds(&self) -> Causes {
+        Causes::default()
+    }
+
+    /// Returns how many keys this worker has evicted.
+    fn evicted_keys(&self) -> u64 {
+        0
     }
 
     /// Returns the role's status for metrics and the dashboard. It must not block a worker for

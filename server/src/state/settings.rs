@@ -132,9 +132,10 @@ impl Settings {
         self.large_request_log.threshold.min(self.large_reply_log.threshold)
     }
 
+    #[inline]
     pub(crate) fn command_log(&self, kind: CommandLogKind) -> CommandLogLimits {
         match kind {
-            CommandLogKind::Slow => self.slow_log,
+            CommandLogKind::Slow | CommandLogKind::Wait => self.slow_log,
             CommandLogKind::LargeRequest => self.large_request_log,
             CommandLogKind::LargeReply => self.large_reply_log,
         }

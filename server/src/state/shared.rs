@@ -12,6 +12,8 @@ use crate::state::balancer::Load;
 use crate::state::certificates::Certificates;
 use crate::state::transit::{MoveBlock, Transit};
 use crate::stats::acl_log::Log;
+use crate::stats::command_log::CommandLogKind;
+use crate::stats::history::History;
 use crate::support::compute::Executor;
 use crate::support::mutex::lock;
 use crate::support::warning_limiter::WarningLimiter;
@@ -59,7 +61,7 @@ pub struct ServerShared {
     pub next_client: AtomicU64,
     /// The next entry ID of each command log. IDs increase across workers, because collectors fetch
     /// entries above the last ID they saw.
-    pub(crate) next_log_entry: [AtomicU64; 3],
+    pub(crate) next_log_entry: [AtomicU64; CommandLogKind::ALL.len()],
     /// The number of clients of the process, for `maxclients`.
     pub clients: AtomicUsize,
     /// The number of connections in a TLS handshake, which do not count as clients yet.
@@ -73,6 +75,7 @@ pub struct ServerShared {
     /// The entries of ACL LOG.
     pub refusals: Mutex<Log>,
     pub(crate) requests: HttpRequests,
+    pub(crate) history: Mutex<History>,
     /// The workers are stopping, and no new connections are accepted.
     pub shutting_down: AtomicBool,
     /// Each running event loop holds a read lock, so a write lock waits until all have ended.
@@ -105,6 +108,7 @@ impl ServerShared {
             monitor_lines: (0..workers).map(|_| Mutex::default()).collect(),
             refusals: Mutex::default(),
             requests: Default::default(),
+            history: Mutex::new(History::new(ringfort_net::clock::monotonic_us() / 1000)),
             shutting_down: AtomicBool::new(false),
             running_loops: RwLock::default(),
             kept: Mutex::new(None),

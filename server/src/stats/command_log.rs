@@ -1,4 +1,4 @@
-//! The logs of slow commands, large requests and large replies.
+//! The logs of slow commands, large requests, large replies and long waits.
 //!
 //! Each worker has its own; SLOWLOG and COMMANDLOG merge them.
 
@@ -14,16 +14,19 @@ pub enum CommandLogKind {
     Slow,
     LargeRequest,
     LargeReply,
+    /// The arguments of an entry are the cause of the wait and the name of the command.
+    Wait,
 }
 
 impl CommandLogKind {
-    pub(crate) const ALL: [CommandLogKind; 3] = [Self::Slow, Self::LargeRequest, Self::LargeReply];
+    pub(crate) const ALL: [CommandLogKind; 4] =
+        [Self::Slow, Self::LargeRequest, Self::LargeReply, Self::Wait];
 }
 
 /// Which commands enter one command log, and how many it keeps.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandLogLimits {
-    /// The lowest value that is logged: nanoseconds for the slow log, and bytes for the others.
+    /// The lowest value that is logged: nanoseconds or bytes.
     /// `u64::MAX` disables the log.
     pub threshold: u64,
     pub entries_max: usize,
@@ -53,7 +56,7 @@ pub struct CommandLogEntry {
     pub id: u64,
     /// When the command ended, in microseconds since the Unix epoch.
     pub at_us: i64,
-    /// Microseconds in the slow log, and bytes in the others.
+    /// Microseconds in the logs of slow commands and waits, and bytes in the others.
     pub value: u64,
     pub args: Vec<Vec<u8>>,
     /// The ID of the client that ran the command. Its address and name are filled in later, at the
@@ -70,7 +73,7 @@ pub(crate) type EntryId = (CommandLogKind, u64);
 #[derive(Debug, Default)]
 pub struct CommandLogs {
     /// The log of each [`CommandLogKind`].
-    logs: [BoundedLog<CommandLogEntry>; 3],
+    logs: [BoundedLog<CommandLogEntry>; CommandLogKind::ALL.len()],
     /// The entries that still lack their client's address, each with the client's ID. The address
     /// cannot be looked up at once, because a connection is out of the table while its commands
     /// run.

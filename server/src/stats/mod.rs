@@ -5,4 +5,6 @@ mod bounded_log;
 pub mod command_log;
 pub mod command_stats;
 pub mod counters;
+pub mod history;
 pub mod latency;
+pub mod waits;

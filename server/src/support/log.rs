@@ -129,17 +129,21 @@ fn format_line(
     level: Level,
     text: fmt::Arguments<'_>,
 ) -> String {
-    let mut text = text.to_string();
-    // Clients and peers control parts of the text, so escape control characters to prevent forged
-    // lines and terminal escapes.
-    if text.contains(char::is_control) {
-        let shown = |letter: char| match letter.is_control() {
-            true => letter.escape_default().to_string(),
-            false => letter.to_string(),
-        };
-        text = text.chars().map(shown).collect();
-    }
+    let text = without_controls(text.to_string());
     format!("{pid}:{role} {time}.{milliseconds:03} {} {text}\n", level.symbol())
+}
+
+/// Escapes control characters. Clients and peers control parts of a message, and could otherwise
+/// forge lines or send escape sequences to a terminal.
+pub(super) fn without_controls(text: String) -> String {
+    if !text.contains(char::is_control) {
+        return text;
+    }
+    let shown = |letter: char| match letter.is_control() {
+        true => letter.escape_default().to_string(),
+        false => letter.to_string(),
+    };
+    text.chars().map(shown).collect()
 }
 
 struct LocalTime(libc::tm);

@@ -5,6 +5,7 @@ pub mod buffer_pool;
 pub mod calls;
 pub mod clock;
 pub mod compute;
+pub mod events;
 pub mod executor;
 pub mod info_text;
 pub mod listeners;

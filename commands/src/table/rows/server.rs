@@ -83,6 +83,12 @@ pub const COMMANDS: &[Spec] = &[
         .subcommands_of(SLOWLOG_SUBCOMMANDS),
     container("commandlog", "8.1.0", "Inspects the logs of slow and large commands.")
         .subcommands_of(COMMANDLOG_SUBCOMMANDS),
+    Spec::new("eventlog", -1)
+        .node(NodeCommand::Eventlog)
+        .flags("admin noscript loading stale sentinel")
+        .arguments(&[integer("count").optional()])
+        .docs("7.2.0", O_ENTRIES, "Lists the latest events, such as changes of role and flushes.")
+        .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     container("hotkeys", "8.6.0", "Finds the keys that cause the most load.")
         .subcommands_of(HOTKEYS_SUBCOMMANDS),
     container("module", "4.0.0", "Inspects the built-in modules.")
@@ -329,6 +335,7 @@ const COMMANDLOG_TYPE: Argument = one_of(
         token("slow", "SLOW"),
         token("large-request", "LARGE-REQUEST"),
         token("large-reply", "LARGE-REPLY"),
+        token("wait", "WAIT"),
     ],
 );
 

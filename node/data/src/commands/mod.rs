@@ -136,10 +136,10 @@ pub async fn answer(
         | PubsubShardnumsub => pubsub::run(client, which, args).await,
         ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock | ClientTracking
         | SlowlogGet | SlowlogLen | SlowlogReset | CommandlogGet | CommandlogLen
-        | CommandlogReset | LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph
-        | LatencyDoctor | LatencyHistogram | Monitor | AclCat | AclDeluser | AclDryrun
-        | AclGenpass | AclGetuser | AclList | AclLoad | AclLog | AclSave | AclSetuser
-        | AclUsers | AclWhoami => {
+        | CommandlogReset | Eventlog | LatencyLatest | LatencyHistory | LatencyReset
+        | LatencyGraph | LatencyDoctor | LatencyHistogram | Monitor | AclCat | AclDeluser
+        | AclDryrun | AclGenpass | AclGetuser | AclList | AclLoad | AclLog | AclSave
+        | AclSetuser | AclUsers | AclWhoami => {
             unreachable!("handled by the code that all roles share")
         }
         Publish | Spublish => unreachable!("the engine publishes"),

@@ -67,7 +67,7 @@ pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     cx.replication_mut().link_index = None;
     update_follower(cx, |follower, now_ms| follower.handle_link_closed(now_ms));
     close_channel(cx);
-    ringfort_server::warning!("{}", log_text::PRIMARY_LOST);
+    ringfort_server::event!(Sync, Warning, "{}", log_text::PRIMARY_LOST);
 }
 
 /// Handles the end of the second connection. That is expected once the RDB has arrived.

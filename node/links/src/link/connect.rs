@@ -374,7 +374,7 @@ fn join_main(cx: &mut impl Context, replid: Replid, offset: u64, client_id: u64)
 
 /// Handles an accepted partial resynchronization. `replid` is the primary's current ID.
 fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
-    ringfort_server::notice!("{}", log_text::PARTIAL_RESYNC);
+    ringfort_server::event!(Sync, Notice, "{}", log_text::PARTIAL_RESYNC);
     let shared = Arc::clone(&cx.replication().shared);
     let primary = cx.replication().primary;
     let changes = shared.history.update(|history| history.continue_stream(replid, primary.dialect));

@@ -308,7 +308,7 @@ pub(super) fn begin_sync(
     framing: Framing,
     buffers_log: bool,
 ) -> Option<()> {
-    ringfort_server::notice!("The primary starts a full sync at {replid}:{offset}");
+    ringfort_server::event!(Sync, Notice, "The primary starts a full sync at {replid}:{offset}");
     let shared = Arc::clone(&cx.replication().shared);
     let Some(load_guard) = try_begin_load(cx) else {
         let fault = "another load is in progress";
@@ -494,7 +494,7 @@ pub(super) fn refuse_sync(cx: &mut impl Context, replid: Replid, fault: &Persist
 /// Logs `reason`, and drops the sync with the data that it has loaded so far.
 pub(super) fn discard_sync(cx: &mut impl Context, reason: &str) {
     let Some(load) = incoming(cx).map(|sync| sync.load) else { return };
-    ringfort_server::warning!("Cannot load the primary's snapshot: {reason}");
+    ringfort_server::event!(Sync, Warning, "Cannot load the primary's snapshot: {reason}");
     cx.replication().shared.persistence.set_loading_mode(None);
     drop_load(cx, load);
     end_incoming(cx);

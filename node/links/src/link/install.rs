@@ -98,7 +98,7 @@ fn end_loading(cx: &mut impl Context) {
 /// Lets the link apply the stream, starting with `unapplied`. If the link is down or still asking
 /// to resume, the next one continues from the data's offset.
 fn hand_over_to_link(cx: &mut impl Context, unapplied: &[u8]) {
-    ringfort_server::notice!("{}", log_text::FULL_SYNC_FINISHED);
+    ringfort_server::event!(Sync, Notice, "{}", log_text::FULL_SYNC_FINISHED);
     let Some(index) = cx.replication().link_index else { return };
     let Some(mut connection) = cx.server_mut().take_connection(index) else { return };
     let link = connection.kind().link();

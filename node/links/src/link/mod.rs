@@ -456,7 +456,9 @@ pub fn break_link<C: Context>(cx: &mut C, connection: &mut Connection<C>, reason
 }
 
 fn log_broken_stream(shared: &LinksShared, reason: &str) {
-    ringfort_server::warning!(
+    ringfort_server::event!(
+        Sync,
+        Warning,
         "{} This replica cannot follow its master's replication stream: {reason}",
         log_text::CRITICAL
     );

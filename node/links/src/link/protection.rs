@@ -69,12 +69,14 @@ pub(super) fn compare(cx: &mut impl Context, info: Option<&Info>) {
         return;
     }
     if is_accepted {
-        ringfort_server::warning!(
+        ringfort_server::event!(
+            Sync,
+            Warning,
             "Accepting a full sync from a primary that has less data than this replica"
         );
     } else if lock(&cx.replication().shared.sync_warnings).should_warn(REFUSAL, cx.now().mono_ms())
     {
-        ringfort_server::warning!("{REFUSAL}");
+        ringfort_server::event!(Sync, Warning, "{REFUSAL}");
     }
 }
 

@@ -209,7 +209,7 @@ async fn perform<C: Context>(cx: &Handle<C>, action: Action) {
             stop_leading(cx).await;
             promote(cx, |session| session.ticket.is_some()).await;
         }
-        Action::Log(text) => ringfort_server::notice!("{text}"),
+        Action::Log(text) => ringfort_server::event!(Role, Notice, "{text}"),
     }
 }
 

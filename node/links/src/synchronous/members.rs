@@ -130,7 +130,11 @@ async fn follow_elected(cx: &Handle<impl Context>, request: Request) {
     {
         return;
     }
-    ringfort_server::notice!("Following {address}, which the shard has elected as its primary");
+    ringfort_server::event!(
+        Role,
+        Notice,
+        "Following {address}, which the shard has elected as its primary"
+    );
     let was_primary = !shared.history.restrictions.shows_replica();
     // The clients' waiting reads would otherwise run on a replica, and could return stale data.
     if was_primary {

@@ -128,10 +128,12 @@ fn log_change(before: Option<(Status, String)>, now: (Status, String)) {
     }
     match now {
         (status, reason) if reason.is_empty() || status == Status::Candidate => {
-            ringfort_server::notice!("Synchronous replication: {}", status.name())
+            ringfort_server::event!(Role, Notice, "Synchronous replication: {}", status.name())
         }
         (status, reason) => {
-            ringfort_server::warning!(
+            ringfort_server::event!(
+                Role,
+                Warning,
                 "Synchronous replication: {}, because {reason}",
                 status.name()
             )

@@ -3,6 +3,7 @@
 
 const SLOTS = 16384;
 const HISTORY_SECONDS = 60;
+const HOUR_PERIODS = 120;
 const rates = [];
 
 const sum = numbers => numbers.reduce((all, one) => all + +one, 0);
@@ -21,19 +22,41 @@ const word = text => /^[^\s\p{C}]+$/u.test(text) ? text : JSON.stringify(text);
 // A replica has a reason only while it cannot follow its primary.
 const quorumVerdict = info => verdict(info.quorum_status, ['ok', 'replica'].includes(info.quorum_status) && !info.quorum_reason);
 
-// The consequence of each `quorum_status` that needs an operator's attention.
-const QUORUM_ALARMS = {
-  'candidate': 'Reads and writes are refused',
-  'waiting': 'Reads and writes are refused',
-  'no-quorum': 'Writes are refused',
-  'forced': 'Acknowledged writes can be lost',
-};
+// Draws `values` as the last of `length` bars.
+function chart(values, length, format) {
+  const peak = Math.max(0, ...values);
+  const bar = value => element('i', { title: format(value), style: { width: share(1, length), height: share(value, peak) } });
+  return element('div', { className: 'chart' }, ...values.map(bar));
+}
+
+// The last period has only begun, and the workers add to it once per second.
+const perSecond = (amount, period) => 1000 * amount / Math.max(period.ms, 1000);
+const fraction = number => number < 10 ? `${+number.toFixed(2)}` : count(number);
+
+// The title, the value in a period, and the format of each chart of the last hour.
+const HOUR_CHARTS = [
+  ['Commands per second', it => perSecond(it.commands, it), fraction],
+  ['Mean latency with waits', it => it.command_ns / 1000 / (it.commands || 1), duration],
+  ['Memory', it => it.memory_bytes, bytes],
+  ['Evictions per second', it => perSecond(it.evicted_keys, it), fraction],
+  ['Errors per second', it => perSecond(it.errors, it), fraction],
+];
 
 const panels = {
+  events({ events }) {
+    if (!events) return withheld('EVENTLOG');
+    return [table(['time', 'kind', 'event'], events.map(it => [moment(it.at_us / 1000), it.kind, element('code', {}, it.text)]))];
+  },
+
+  hour({ history }) {
+    return HOUR_CHARTS.map(([title, valueIn, format]) => {
+      const values = history.map(valueIn);
+      return element('div', {}, chart(values, HOUR_PERIODS, format), note(`${title}: up to ${format(Math.max(...values))}`));
+    });
+  },
+
   rate() {
-    const peak = Math.max(...rates);
-    const bar = rate => element('i', { title: count(rate), style: { width: share(1, HISTORY_SECONDS), height: share(rate, peak) } });
-    return [element('div', { className: 'chart' }, ...rates.map(bar)), note(`One bar per second. Peak: ${count(peak)}.`)];
+    return [chart(rates, HISTORY_SECONDS, count), note(`One bar per second. Peak: ${count(Math.max(...rates))}.`)];
   },
 
   cores({ info, cores }) {
@@ -134,8 +157,14 @@ const panels = {
   },
 
   watched({ info }) {
-    return info.sentinel_masters && [table(['name', 'address', 'state', '#replicas', '#sentinels'], records(info, 'master').map(it =>
-      [it.name, it.address, verdict(it.status, it.status === 'ok'), it.slaves, it.sentinels]))];
+    if (!info.sentinel_masters) return;
+    const watches = records(info, 'watch');
+    // Only a user that may run SENTINEL MASTERS learns how many are up.
+    const up = (working, known) => working === undefined ? known : verdict(`${working} of ${known} up`, working === known);
+    return [table(['name', 'address', 'state', '#replicas', '#sentinels'], records(info, 'master').map((it, at) => [
+      it.name, it.address, verdict(it.status, it.status === 'ok'),
+      up(watches[at]?.ok_slaves, it.slaves), up(watches[at]?.ok_sentinels, it.sentinels),
+    ]))];
   },
 
   backends({ info }) {
@@ -200,7 +229,24 @@ const panels = {
     return [table(['time', '#duration', 'command', 'client'], slow.map(it =>
       [moment(it.at_us / 1000), duration(it.took_us), element('code', {}, it.args.map(word).join(' ')), `${it.peer} ${it.name}`]))];
   },
+
+  waits({ info, waits }) {
+    if (info.sentinel_masters) return;
+    if (!waits) return withheld('COMMANDLOG GET');
+    if (!waits.length) return [note('None.')];
+    return [table(['time', '#duration', 'cause', 'command', 'client'], waits.map(it =>
+      [moment(it.at_us / 1000), duration(it.took_us), ...it.args, `${it.peer} ${it.name}`]))];
+  },
 };
+
+function showProblems(problems) {
+  const items = problems.map(({ severity, text, remedy }) =>
+    element('li', {}, verdict(`${severity.toUpperCase()}: this process ${text}. `, false), remedy));
+  const list = byId('problems');
+  list.hidden = !items.length;
+  // A screen reader announces an alert again whenever its text is replaced.
+  if (list.textContent !== items.map(item => item.textContent).join('')) list.replaceChildren(...items);
+}
 
 function showHeadline(info) {
   const role = info.ringfort_role ?? { master: 'primary', slave: 'replica' }[info.role] ?? info.redis_mode;
@@ -219,10 +265,6 @@ function showHeadline(info) {
     'cluster': info.cluster_state && verdict(info.cluster_state, info.cluster_state === 'ok'),
     'quorum': info.quorum_status && quorumVerdict(info),
   };
-  const alarm = QUORUM_ALARMS[info.quorum_status];
-  const alarmText = alarm ? `${alarm}: ${info.quorum_reason}.` : '';
-  // A screen reader announces an alert again whenever its text is replaced.
-  if (byId('alarm').textContent !== alarmText) Object.assign(byId('alarm'), { textContent: alarmText, hidden: !alarm });
   byId('figures').replaceChildren(...Object.entries(figures).filter(([, value]) => value).map(([name, value]) =>
     element('div', {}, element('dt', {}, name), element('dd', {}, value))));
 }
@@ -231,6 +273,7 @@ function show(state) {
   rates.push(+state.info.instantaneous_ops_per_sec);
   rates.splice(0, rates.length - HISTORY_SECONDS);
   showHeadline(state.info);
+  showProblems(state.problems);
   for (const [id, panel] of Object.entries(panels)) {
     const content = panel(state);
     byId(id).hidden = !content;

@@ -18,6 +18,7 @@ use ringfort_engine::locks::all_stripes;
 use ringfort_queries::Call;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
+use ringfort_server::holds::Cause;
 use ringfort_server::http::{Description, IndexSummary, Observer};
 use ringfort_server::info::{self, human};
 use ringfort_server::tasks::{Steps, call_on};
@@ -82,6 +83,12 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
         info: text(worker, &wanted, &summary, false, Steps::begin()).await,
         ..Description::default()
     };
+    if observer.is_page() && observer.may_run("CONFIG GET save") {
+        for (name, value) in worker.borrow().node().config.get(&ringfort_health::DIRECTIVES) {
+            let _ =
+                write!(description.info, "{}:{}\r\n", name.escape_ascii(), value.escape_ascii());
+        }
+    }
     if observer.is_page() && observer.may_run("HOTKEYS GET") {
         description.hot_keys = Some(hot_keys::rankings(worker).await);
     }
@@ -475,6 +482,7 @@ impl Info<'_> {
             "claim_waits": summary.total(|worker| worker.stats.lock_waits),
             "whole_node_locks": summary.node_locks.values().sum::<u64>(),
             "long_commands": summary.total(|worker| worker.stats.long_commands),
+            "script_busy": u8::from(self.worker.shared().restrictions.has(Cause::Busy)),
             "multi_shard_commands": summary.total(|worker| worker.stats.transactions),
             "ring_rounds": summary.total(|worker| worker.server.iterations),
             "ring_enters": summary.total(|worker| worker.enters),
