@@ -73,6 +73,7 @@ Checking files offline:
   ringfort check redis://HOST:PORT  report what would not migrate from a running server
 
 Tools for running servers (each has its own --help):
+  ringfort status URL               show the problems, members and events of a deployment
   ringfort cluster ...              create a cluster, add and remove nodes, balance its slots
   ringfort import SOURCE TARGET     copy all keys from a server that refuses replication
   ringfort backup URL DIRECTORY     take a verified snapshot of a server or cluster

@@ -8,9 +8,9 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-const SUBCOMMANDS: [&str; 10] = [
+const SUBCOMMANDS: [&str; 11] = [
     "backup", "check", "cluster", "help", "import", "pod", "proxy", "restore", "sentinel",
-    "version",
+    "status", "version",
 ];
 
 /// A first word that is neither a subcommand nor a file, and does not look like a file's name.

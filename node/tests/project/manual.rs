@@ -105,6 +105,11 @@ fn proxy_examples_work() {
 }
 
 #[test]
+fn troubleshooting_examples_work() {
+    check("docs/troubleshooting.md");
+}
+
+#[test]
 fn memory_examples_work() {
     check("docs/memory.md");
 }

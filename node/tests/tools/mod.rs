@@ -1,4 +1,4 @@
-//! `ringfort cluster`, `import`, `backup`, `restore` and `pod`.
+//! `ringfort status`, `cluster`, `import`, `backup`, `restore` and `pod`.
 
 mod backup;
 mod cluster;
@@ -11,5 +11,6 @@ mod import_sources;
 mod import_values;
 mod indexes;
 mod pod;
+mod status;
 mod support;
 mod uneven_clusters;

@@ -13,6 +13,16 @@ use crate::error::{Error, Result};
 #[derive(Args)]
 #[command(next_help_heading = "Connection options")]
 pub struct ConnectionArguments {
+    #[command(flatten)]
+    access: AccessArguments,
+    /// How long to wait for a server that is unavailable, or for a step that makes no progress
+    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 60)]
+    wait: u32,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Connection options")]
+pub struct AccessArguments {
     /// The ACL user, if the URL has none
     #[arg(long, global = true, value_name = "NAME")]
     user: Option<OsString>,
@@ -31,12 +41,19 @@ pub struct ConnectionArguments {
     /// The client certificate's key
     #[arg(long, global = true, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// How long to wait for a server that is unavailable, or for a step that makes no progress
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 60)]
-    wait: u32,
 }
 
 impl ConnectionArguments {
+    pub fn endpoint(&self, url: &OsStr) -> Result<Endpoint> {
+        self.access.endpoint(url)
+    }
+
+    pub fn wait(&self) -> Duration {
+        Duration::from_secs(self.wait.into())
+    }
+}
+
+impl AccessArguments {
     pub fn endpoint(&self, url: &OsStr) -> Result<Endpoint> {
         let options = AccessOptions {
             user: self.user.clone(),
@@ -47,10 +64,6 @@ impl ConnectionArguments {
             key: self.key.clone(),
         };
         Endpoint::parse(url, &options).map_err(Error::new)
-    }
-
-    pub fn wait(&self) -> Duration {
-        Duration::from_secs(self.wait.into())
     }
 }
 

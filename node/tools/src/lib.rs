@@ -1,4 +1,4 @@
-//! `ringfort cluster`, `import`, `backup`, `restore` and `pod`.
+//! `ringfort status`, `cluster`, `import`, `backup`, `restore` and `pod`.
 //!
 //! These tools are ordinary clients of Ringfort, Redis and Valkey, and use blocking sockets. Their
 //! plans and results go to standard output, and their progress and errors to standard error.
@@ -19,6 +19,7 @@ mod pod;
 mod progress;
 mod replies;
 mod server;
+mod status;
 mod target;
 
 use std::ffi::OsString;
@@ -39,6 +40,7 @@ struct CommandLine {
 
 #[derive(Subcommand)]
 enum Tool {
+    Status(status::StatusArguments),
     Cluster(cluster::ClusterArguments),
     Import(import::ImportArguments),
     Backup(backup::BackupArguments),
@@ -65,16 +67,22 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
             return Some(ExitCode::from(2));
         }
     };
-    let outcome = match tool {
-        Tool::Cluster(arguments) => cluster::run(&arguments),
-        Tool::Import(arguments) => import::run(&arguments),
-        Tool::Backup(arguments) => backup::take(&arguments),
-        Tool::Restore(arguments) => backup::restore(&arguments),
-        Tool::Pod(arguments) => pod::run(&arguments),
-    };
-    let Err(error) = outcome else { return Some(ExitCode::SUCCESS) };
-    complain(without_credentials(&format!("ringfort {name}: {error}"), &args));
-    Some(ExitCode::FAILURE)
+    Some(run_tool(tool).unwrap_or_else(|error| {
+        complain(without_credentials(&format!("ringfort {name}: {error}"), &args));
+        ExitCode::FAILURE
+    }))
+}
+
+fn run_tool(tool: Tool) -> error::Result<ExitCode> {
+    match tool {
+        Tool::Status(arguments) => return status::run(&arguments),
+        Tool::Cluster(arguments) => cluster::run(&arguments)?,
+        Tool::Import(arguments) => import::run(&arguments)?,
+        Tool::Backup(arguments) => backup::take(&arguments)?,
+        Tool::Restore(arguments) => backup::restore(&arguments)?,
+        Tool::Pod(arguments) => pod::run(&arguments)?,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Hides the credentials of a URL that a message quotes, because it was given in the wrong place.

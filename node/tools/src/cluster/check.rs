@@ -2,6 +2,7 @@
 
 use indicatif::HumanBytes;
 use ringfort_client::terminal::{counted, listed};
+use ringfort_health::{Check, Problem, Severity};
 use ringfort_resp::slot::SLOTS;
 use ringfort_sort::ColdSort;
 
@@ -11,6 +12,7 @@ use crate::error::{Error, Result, retry};
 use crate::members::Member;
 use crate::progress::report;
 use crate::server::{LibraryList, Server};
+use crate::status::node_problems;
 
 pub fn run(session: &mut Session) -> Result<()> {
     let survey = retry(session.wait, || session.survey())?;
@@ -46,6 +48,11 @@ pub fn run(session: &mut Session) -> Result<()> {
         problems.extend(member.open_slots().map(|slot| format!("slot {slot} is open on {member}")));
         let states = [session.check_synced(member), session.check_serving(member)];
         problems.extend(states.into_iter().filter_map(Result::err).map(|error| error.to_string()));
+        for problem in own_problems(session, member) {
+            let list =
+                if problem.severity == Severity::Outage { &mut problems } else { &mut warnings };
+            list.push(format!("{member} {}. {}", problem.text, problem.check.remedy()));
+        }
     }
     let unowned = SLOTS.saturating_sub(survey.all().iter().map(|it| it.slots.len()).sum());
     if unowned > 0 {
@@ -58,6 +65,16 @@ pub fn run(session: &mut Session) -> Result<()> {
     }
     report("All slots are served, and all nodes agree");
     Ok(())
+}
+
+/// Returns what `ringfort status` finds on a node, except for what the checks above report.
+fn own_problems(session: &mut Session, member: &Member) -> Vec<Problem> {
+    const REPORTED: [Check; 3] = [Check::ClusterDown, Check::LinkDown, Check::FullSync];
+    let found = session.server(member).and_then(|server| server.with(node_problems));
+    let mut found = found
+        .unwrap_or_else(|error| vec![Check::Unchecked.risk(format!("cannot be checked: {error}"))]);
+    found.retain(|problem| !REPORTED.contains(&problem.check));
+    found
 }
 
 /// Returns a warning for each primary with slots whose function libraries are not the first one's.
