@@ -4,8 +4,8 @@ use super::node::Node;
 use super::{ElementLocation, Limit, List};
 use crate::listpack::Element;
 
-/// A new node at either end of a large list preallocates at most the list's allocated bytes divided
-/// by this.
+/// A node at either end of a large list allocates ahead by the list's allocated bytes divided by
+/// this. With only its own headroom, it would be copied at each push of a long element.
 const AHEAD_DIVISOR: usize = 32;
 
 impl List {
@@ -15,7 +15,8 @@ impl List {
         if last.is_some_and(|node| node.admits(element, limit)) {
             let chunk = self.chunks.len() - 1;
             let at = self.chunks[chunk].nodes.len() - 1;
-            self.edit(chunk, at, |node| node.packed_mut().push_back(element, limit));
+            let ahead_bytes = self.allocated / AHEAD_DIVISOR;
+            self.edit(chunk, at, |node| node.packed_mut().push_back(element, ahead_bytes, limit));
         } else {
             let node = Node::new(element, limit, self.preallocation_bytes(last));
             if let Some(chunk) = self.chunks.len().checked_sub(1) {
@@ -30,7 +31,8 @@ impl List {
     pub fn push_front(&mut self, element: Element, limit: Limit) {
         let first = self.chunks.front().and_then(|chunk| chunk.nodes.front());
         if first.is_some_and(|node| node.admits(element, limit)) {
-            self.edit(0, 0, |node| node.packed_mut().push_front(element, limit));
+            let ahead_bytes = self.allocated / AHEAD_DIVISOR;
+            self.edit(0, 0, |node| node.packed_mut().push_front(element, ahead_bytes, limit));
         } else {
             let node = Node::new(element, limit, self.preallocation_bytes(first));
             if !self.is_empty() {
@@ -99,7 +101,9 @@ impl List {
             let before =
                 self.node_before(chunk, node).expect("an index above 0 has a previous node");
             if self.chunks[before.0].nodes[before.1].admits(element, limit) {
-                self.edit(before.0, before.1, |node| node.packed_mut().push_back(element, limit));
+                self.edit(before.0, before.1, |node| {
+                    node.packed_mut().push_back(element, 0, limit)
+                });
             } else {
                 self.insert_node(chunk, node, Node::new(element, limit, 0));
             }
@@ -115,9 +119,9 @@ impl List {
         let second = self.insert_node(place.chunk, place.node + 1, Node::Packed(half));
         let first = self.node_before(second.0, second.1).expect("the first half");
         if self.chunks[first.0].nodes[first.1].admits(element, limit) {
-            self.edit(first.0, first.1, |node| node.packed_mut().push_back(element, limit));
+            self.edit(first.0, first.1, |node| node.packed_mut().push_back(element, 0, limit));
         } else if self.chunks[second.0].nodes[second.1].admits(element, limit) {
-            self.edit(second.0, second.1, |node| node.packed_mut().push_front(element, limit));
+            self.edit(second.0, second.1, |node| node.packed_mut().push_front(element, 0, limit));
         } else {
             self.insert_node(second.0, second.1, Node::new(element, limit, 0));
             return;

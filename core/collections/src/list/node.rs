@@ -252,19 +252,19 @@ impl Packed {
     }
 
     #[inline]
-    pub fn push_back(&mut self, element: Element, limit: Limit) {
-        self.make_room(element.stored_bytes(), limit);
+    pub fn push_back(&mut self, element: Element, ahead_bytes: usize, limit: Limit) {
+        self.make_room(element.stored_bytes(), ahead_bytes, limit);
         self.edit(|listpack| listpack.push_back(element));
     }
 
     #[inline]
-    pub fn push_front(&mut self, element: Element, limit: Limit) {
-        self.make_room(element.stored_bytes(), limit);
+    pub fn push_front(&mut self, element: Element, ahead_bytes: usize, limit: Limit) {
+        self.make_room(element.stored_bytes(), ahead_bytes, limit);
         self.edit(|listpack| listpack.push_front(element));
     }
 
     pub fn insert(&mut self, index: usize, element: Element, limit: Limit) {
-        self.make_room(element.stored_bytes(), limit);
+        self.make_room(element.stored_bytes(), 0, limit);
         let position = self.seek(index);
         self.edit(|listpack| listpack.insert(position, element));
     }
@@ -272,7 +272,7 @@ impl Packed {
     pub fn set(&mut self, index: usize, element: Element, limit: Limit) {
         let position = self.seek(index);
         let old = self.view().at(position).stored_bytes();
-        self.make_room(element.stored_bytes().saturating_sub(old), limit);
+        self.make_room(element.stored_bytes().saturating_sub(old), 0, limit);
         self.edit(|listpack| listpack.replace(position, element));
     }
 
@@ -296,12 +296,13 @@ impl Packed {
     }
 
     /// Ensures that this list node's buffer has capacity for `bytes` more bytes. If it must grow,
-    /// it gets some headroom, as far as `limit` allows.
+    /// it gets some headroom, at least `ahead_bytes`, as far as `limit` allows.
     #[inline]
-    fn make_room(&mut self, bytes: usize, limit: Limit) {
+    fn make_room(&mut self, bytes: usize, ahead_bytes: usize, limit: Limit) {
         let needed = self.bytes().len() + bytes;
         if needed > self.buffer.capacity() {
-            self.move_to(needed.max((needed + needed / HEADROOM_DIVISOR).min(limit.bytes_max())));
+            let headroom = ahead_bytes.max(needed / HEADROOM_DIVISOR);
+            self.move_to(needed.max((needed + headroom).min(limit.bytes_max())));
         }
     }
 
@@ -346,7 +347,7 @@ impl Packed {
     pub fn append(&mut self, other: &Packed, limit: Limit) {
         let view = other.view();
         let elements = &view.bytes()[view.first()..view.end()];
-        self.make_room(elements.len(), limit);
+        self.make_room(elements.len(), 0, limit);
         self.append_raw(elements, other.count as usize);
     }
 
@@ -468,7 +469,7 @@ mod tests {
             };
             let mut moves = 0;
             while limit.admits(node.bytes().len() + 12, 1) {
-                node.make_room(12, limit);
+                node.make_room(12, 0, limit);
                 // Watch the address of the end that is not pushed to.
                 let far = |node: &Packed| node.bytes().as_ptr_range();
                 let before = far(&node);
