@@ -116,7 +116,7 @@ fn a_proxy_counts_its_backends_time() {
     run_all(&mut admin, &["CLIENT PAUSE 3600000 WRITE"]);
     client.send_command(&["SET", "key", "1"]);
     eventually("it waits", || (number(&node, "blocked_clients") == 1).then_some(()));
-    run_all(&mut admin, &["DEBUG SLEEP 0.05", "CLIENT UNPAUSE"]);
+    run_all(&mut admin, &["DEBUG SLEEP 0.3", "CLIENT UNPAUSE"]);
     assert_eq!(client.read(), Reply::ok());
-    assert!(expect(&proxy, &peer(&client), "backend", "set") >= 50_000);
+    assert!(expect(&proxy, &peer(&client), "backend", "set") >= 100_000);
 }

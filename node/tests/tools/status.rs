@@ -262,7 +262,7 @@ fn a_node_is_listed_once_under_two_addresses() {
 fn the_timeline_merges_the_members_events_as_plain_text() {
     let primary = OURS.node();
     let replica = OURS.node();
-    run_all(&mut primary.connect(), &["FLUSHALL"]);
+    run_all(&mut primary.connect(), &["FLUSHALL", "DEBUG SLEEP 0.002"]);
     follow(&replica, &primary);
     wait_for_link(&replica);
     assert!(!primary.connect().call(&["ACL", "SETUSER", "a\x1b[2J\u{9b}"]).is_error());

@@ -67,7 +67,7 @@ pub fn run(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Returns what `ringfort status` finds on a node, except for what the checks above report.
+/// Returns the problems that `ringfort status` finds on a node, without those reported above.
 fn own_problems(session: &mut Session, member: &Member) -> Vec<Problem> {
     const REPORTED: [Check; 3] = [Check::ClusterDown, Check::LinkDown, Check::FullSync];
     let found = session.server(member).and_then(|server| server.with(node_problems));

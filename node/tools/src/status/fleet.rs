@@ -17,7 +17,7 @@ const ADDRESSES_MAX: usize = 4096;
 
 pub struct Process {
     pub address: Address,
-    /// For one that has not answered, what another process has said.
+    /// If it has not answered, this is the kind that another process has reported.
     pub kind: Option<ProcessKind>,
     pub state: Result<State, Problem>,
 }

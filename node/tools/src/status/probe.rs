@@ -26,7 +26,7 @@ const COMPARED_DIRECTIVES: [&str; 4] =
 pub struct Lead {
     /// The addresses to try, in order. There is at least one.
     pub addresses: Vec<Address>,
-    /// What it is said to be.
+    /// Its kind, according to the process that has named it.
     pub kind: Option<ProcessKind>,
     /// How bad it is if it does not answer.
     pub absence: Severity,
@@ -42,7 +42,7 @@ pub struct Prober {
     pub events: u32,
 }
 
-/// What a process says about itself and the others.
+/// A process's report on itself and the others.
 pub struct State {
     /// With a node's directives and CLUSTER INFO.
     pub info: Info,
@@ -56,7 +56,7 @@ pub struct State {
     /// One of the sentinels that monitor this node.
     pub sentinel: Option<Address>,
     pub events: Vec<Event>,
-    /// What has gone wrong while it was asked.
+    /// The problems of the probe itself, such as a refused command.
     pub problems: Vec<Problem>,
 }
 
