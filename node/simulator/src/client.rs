@@ -47,6 +47,8 @@ pub struct Client {
     pending: VecDeque<Record>,
     waiting_since_us: u64,
     wait_us_max: u64,
+    /// The last value of [`Node::scanned_shares`].
+    scanned_shares: f64,
     pub finished: Vec<Record>,
     /// The replies to GET that have not been invalidated. `None` without client tracking.
     pub cache: Option<BTreeMap<Bytes, Frame>>,
@@ -69,6 +71,7 @@ impl Client {
             pending: VecDeque::new(),
             waiting_since_us: 0,
             wait_us_max: WAIT_US_MAX,
+            scanned_shares: 0.0,
             finished: Vec::new(),
             cache: None,
         }
@@ -137,6 +140,13 @@ impl Client {
             self.parse_replies(node);
         }
         if let Some(Record { operation, .. }) = self.pending.front() {
+            // A query waits for its index's scan, which locks all stripes in turn. So the limit
+            // applies to each step of that.
+            let scanned = node.scanned_shares();
+            let has_advanced = std::mem::replace(&mut self.scanned_shares, scanned) != scanned;
+            if has_advanced && operation.to_string().starts_with("FT.SEARCH") {
+                self.waiting_since_us = now_us();
+            }
             assert!(now_us() - self.waiting_since_us < self.wait_us_max, "no reply to {operation}");
         }
         sent_bytes + received_bytes > 0

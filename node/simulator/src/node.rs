@@ -346,6 +346,12 @@ impl Node {
         self.shared.history.log.end()
     }
 
+    /// Returns the sum of the shares that the running scans of indexes have finished.
+    pub fn scanned_shares(&self) -> f64 {
+        let worker = self.workers[0].handle.borrow();
+        worker.node().search.indexes.iter().filter_map(|index| index.scanned_share()).sum()
+    }
+
     pub fn dataset_bytes(&self) -> u64 {
         self.workers.iter().map(|it| it.counters.get().dataset_bytes).sum::<isize>() as u64
     }
