@@ -1,4 +1,4 @@
-//! EVENTLOG, which lists the process's latest [events](crate::events).
+//! EVENTLOG, which lists the process's latest [`events`].
 
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;

@@ -187,7 +187,7 @@ impl Stack<'_> {
     }
 
     /// Pushes a Rust function that takes the top `count` values as its upvalues. The function
-    /// accesses them through [`captured`].
+    /// accesses them through [`captured`](super::captured).
     pub fn push_closure<F: Callable>(&mut self, _function: F, count: c_int) {
         // SAFETY: as above.
         unsafe { ffi::lua_pushcclosure(self.lua, enter::<F>, count) };
@@ -597,7 +597,7 @@ impl Stack<'_> {
         unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCSTEP, 0) == 1 }
     }
 
-    /// Returns the context passed to [`LuaState::new`]. Panics if its type is not `T`.
+    /// Returns the context passed to [`LuaState::new`](super::LuaState::new). Panics if its type is not `T`.
     pub fn context<T: 'static>(&self) -> Rc<T> {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         let context = unsafe { Rc::clone(&(*memory_of(self.lua)).context) };
