@@ -131,7 +131,7 @@ def main() -> None:
         while time.monotonic() < end:
             benchmark(port, "set,incr,hset", 1000)
             benchmark(port, "get", random.randrange(8000, 12_000))
-        arguments.output.write_bytes(page.picture_down_to("memory"))
+        arguments.output.write_bytes(page.picture_down_to("cores"))
 
 
 if __name__ == "__main__":
