@@ -122,7 +122,7 @@ impl Prober {
         match probe.state.info.kind() {
             ProcessKind::Sentinel => probe.read_monitored()?,
             ProcessKind::Proxy => {}
-            ProcessKind::Primary | ProcessKind::Replica => probe.read_node()?,
+            ProcessKind::Primary | ProcessKind::Replica => probe.read_node(&COMPARED_DIRECTIVES)?,
         }
         if self.events > 0 && probe.state.is_ringfort() {
             probe.read_events(self.events)?;
@@ -169,7 +169,7 @@ fn is_about_credentials(failure: &Failure) -> bool {
 /// Returns the problems that a data node has by its own account.
 pub fn node_problems(connection: &mut Connection) -> Result<Vec<Problem>, Failure> {
     let mut probe = Probe::begin(connection)?;
-    probe.read_node()?;
+    probe.read_node(&[])?;
     let mut problems = probe.state.problems;
     problems.extend(ringfort_health::problems(&probe.state.info));
     Ok(problems)
@@ -225,9 +225,10 @@ impl<'c> Probe<'c> {
         Ok(Value::Null)
     }
 
-    fn read_node(&mut self) -> Result<(), Failure> {
+    /// Reads what the health checks need, and `more_directives`.
+    fn read_node(&mut self, more_directives: &[&str]) -> Result<(), Failure> {
         // Redis 6 takes only one name at a time.
-        for name in DIRECTIVES.into_iter().chain(COMPARED_DIRECTIVES) {
+        for name in DIRECTIVES.iter().chain(more_directives) {
             let reply = self.ask(&["CONFIG", "GET", name])?;
             if reply == Value::Null {
                 break;
