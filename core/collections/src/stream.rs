@@ -20,6 +20,7 @@ mod log;
 mod memory;
 mod node;
 mod nodes;
+mod pending_ids;
 mod producers;
 mod range;
 mod references;

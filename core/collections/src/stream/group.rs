@@ -17,14 +17,10 @@ use std::sync::Arc;
 
 use super::id::StreamId;
 use super::memory::tree_bytes;
+use super::pending_ids::{PENDING_PER_CHUNK, PendingIds};
 use crate::cow::COUNTS_BYTES;
 use crate::sorted_chunks::SortedChunks;
 
-/// The number of entries or IDs per B+tree leaf in a consumer group's pending entry lists. A write
-/// to a leaf that a clone shares copies this many.
-const PENDING_PER_CHUNK: usize = 64;
-
-type Ids = SortedChunks<StreamId, (), PENDING_PER_CHUNK>;
 type ReleaseQueue = SortedChunks<ConsumerId, StreamId, PENDING_PER_CHUNK>;
 type DeliveryTimes = SortedChunks<(i64, StreamId), (), PENDING_PER_CHUNK>;
 
@@ -83,7 +79,7 @@ pub struct Consumer {
     /// The time of a stream consumer's last read or claim that returned an entry, or `None` if
     /// there was none.
     pub active_at: Option<i64>,
-    pending: Ids,
+    pending: PendingIds,
 }
 
 impl Consumer {
@@ -111,7 +107,7 @@ impl Consumer {
         &self,
         range: impl RangeBounds<StreamId>,
     ) -> impl DoubleEndedIterator<Item = StreamId> {
-        self.pending.range(range).map(|(id, ())| id)
+        self.pending.range(range)
     }
 
     fn memory_bytes(&self) -> usize {
@@ -197,7 +193,7 @@ impl Group {
         let id = ConsumerId(self.next_consumer);
         self.next_consumer += 1;
         let name: Arc<[u8]> = name.into();
-        let pending = Ids::default();
+        let pending = PendingIds::None;
         let consumer = Consumer { name: Arc::clone(&name), seen_at: now, active_at: None, pending };
         self.consumer_bytes += consumer.memory_bytes();
         self.names.insert(name, id);
@@ -270,7 +266,7 @@ impl Group {
             Some(old) => self.detach(&old, id),
             None => {}
         }
-        self.change_pending_of(pending.consumer, |ids| ids.insert(id, ()));
+        self.change_pending_of(pending.consumer, |ids| ids.insert(id));
     }
 
     /// Returns the name of a pending entry's consumer, which is empty for a released entry.
@@ -298,7 +294,7 @@ impl Group {
         let pending = self.pending.get_mut(id).filter(|pending| pending.consumer == UNASSIGNED);
         let Some(pending) = pending else { return false };
         pending.consumer = consumer;
-        self.change_pending_of(consumer, |ids| ids.insert(id, ()));
+        self.change_pending_of(consumer, |ids| ids.insert(id));
         true
     }
 
@@ -337,21 +333,16 @@ impl Group {
     /// Removes the entry `id` from its consumer, or from the release queue.
     fn detach(&mut self, pending: &Pending, id: StreamId) {
         match &mut self.released {
-            Some(queue) if pending.is_released() => queue.remove(pending.consumer).map(drop),
+            Some(queue) if pending.is_released() => _ = queue.remove(pending.consumer),
             _ => self.change_pending_of(pending.consumer, |ids| ids.remove(id)),
-        };
+        }
     }
 
-    fn change_pending_of<R>(
-        &mut self,
-        consumer: ConsumerId,
-        change: impl FnOnce(&mut Ids) -> R,
-    ) -> R {
+    fn change_pending_of(&mut self, consumer: ConsumerId, change: impl FnOnce(&mut PendingIds)) {
         let ids = &mut self.consumers.get_mut(&consumer).expect("the consumer exists").pending;
         let before = ids.memory_bytes();
-        let result = change(ids);
+        change(ids);
         self.consumer_bytes = self.consumer_bytes + ids.memory_bytes() - before;
-        result
     }
 
     // Released and idle entries.
@@ -647,16 +638,18 @@ mod tests {
         let consumer = group.create_consumer(b"c", 0).unwrap();
         let pending = Pending { delivered_at: 0, deliveries: 1, consumer };
         group.set_pending(id(0), pending);
-        let one = group.memory_bytes();
+        assert_eq!(group.consumer(consumer).pending.memory_bytes(), 0);
+        group.set_pending(id(1), pending);
+        let two = group.memory_bytes();
         for seq in 0..1000 {
             group.set_pending(id(seq), pending);
         }
         let full = group.memory_bytes();
-        assert!(full > one + 900 * (size_of::<Pending>() + 2 * size_of::<StreamId>()));
+        assert!(full > two + 900 * (size_of::<Pending>() + 2 * size_of::<StreamId>()));
         (0..1000).for_each(|seq| assert!(group.acknowledge(id(seq))));
         // The capacity for four pending entries is kept for reuse.
         let entry_bytes = size_of::<Pending>() + 2 * size_of::<StreamId>();
-        assert_eq!(group.memory_bytes(), one + 3 * entry_bytes);
+        assert_eq!(group.memory_bytes(), two + 2 * entry_bytes);
     }
 
     #[test]
