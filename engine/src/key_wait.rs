@@ -23,12 +23,11 @@
 //! had timed out.
 
 use std::collections::{HashMap, HashSet};
-use std::pin::pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, FutureExt, select};
 use ringfort_commands::cold;
 use ringfort_commands::handlers::context::Wait as KeyWait;
 use ringfort_commands::table::spec::KeysHandler;
@@ -161,41 +160,45 @@ pub fn block<N: Node>(
 
 /// Waits until a client blocked on keys is served, times out or is unblocked. Returns its encoded
 /// reply.
-async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
-    let Parked { blocked, wait, ended_call, served, ended } = parked;
-    if let Some(deadline) = wait.deadline {
-        let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
-        let limit_us = monotonic_us().saturating_add(left_ms.saturating_mul(1000));
-        client.worker.borrow_mut().server_mut().calls_mut().limit(ended_call, limit_us);
-    }
-    client.close_if_ended();
-    let ended = async {
-        select(pin!(ended), pin!(serve_when_due(&client, &blocked))).await;
+///
+/// A node may have tens of thousands of these tasks, so they keep little: an `async fn` would store
+/// its arguments twice, and only the rare command that is checked periodically needs all of `client`.
+fn wait<N: Node>(client: Client<N>, mut parked: Parked) -> impl Future<Output = Vec<u8>> {
+    let plain = ringfort_server::Client::clone(&client);
+    let mut checks = match parked.blocked.command.get().becomes_ready_over_time() {
+        true => serve_when_due(client, Arc::clone(&parked.blocked)).boxed_local(),
+        false => std::future::pending().boxed_local(),
     };
-    let reply = match select(served, pin!(ended)).await {
-        Either::Left((reply, _)) => reply,
-        Either::Right(_) => {
-            let reply = ended_reply(&client, &blocked);
-            client.worker.borrow_mut().remove_waiter(&blocked);
-            reply
+    async move {
+        let client = &plain;
+        if let Some(deadline) = parked.wait.deadline {
+            let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
+            let limit_us = monotonic_us().saturating_add(left_ms.saturating_mul(1000));
+            client.worker.borrow_mut().server_mut().calls_mut().limit(parked.ended_call, limit_us);
         }
-    };
-    client.with_connection(|_, connection| {
-        connection.end_blocking();
-        connection.take_unblocked();
-        connection.session_mut().registry_bytes -= blocked.memory_bytes();
-    });
-    client.worker.borrow_mut().server_mut().calls_mut().forget(ended_call);
-    reply
+        client.close_if_ended();
+        let reply = match select(&mut parked.served, select(&mut parked.ended, &mut checks)).await {
+            Either::Left((reply, _)) => reply,
+            Either::Right(_) => {
+                let reply = ended_reply(client, &parked.blocked);
+                client.worker.borrow_mut().remove_waiter(&parked.blocked);
+                reply
+            }
+        };
+        client.with_connection(|_, connection| {
+            connection.end_blocking();
+            connection.take_unblocked();
+            connection.session_mut().registry_bytes -= parked.blocked.memory_bytes();
+        });
+        client.worker.borrow_mut().server_mut().calls_mut().forget(parked.ended_call);
+        reply
+    }
 }
 
 /// Periodically tries to serve a client whose command can become ready without a write. Never
 /// returns.
-async fn serve_when_due<N: Node>(client: &Client<N>, blocked: &Arc<Blocked>) {
+async fn serve_when_due<N: Node>(client: Client<N>, blocked: Arc<Blocked>) {
     let command = blocked.command.get();
-    if !command.becomes_ready_over_time() {
-        return std::future::pending().await;
-    }
     loop {
         sleep_ms(&client.worker, RECHECK_MS).await;
         client.wait_for_write_pause().await;
@@ -203,7 +206,7 @@ async fn serve_when_due<N: Node>(client: &Client<N>, blocked: &Arc<Blocked>) {
         let stripes = worker.stripes_of(&command);
         // If a stripe is locked, the next check tries again.
         if let Some(mut worker) = worker.lock_keys(&stripes, || command.keys()) {
-            let unserved = blocked.sources().find(|name| worker.serve(blocked, name).is_err());
+            let unserved = blocked.sources().find(|name| worker.serve(&blocked, name).is_err());
             if let Some(name) = unserved {
                 worker.keyspace_mut().note_touched(blocked.context.database, name);
             }
@@ -213,7 +216,7 @@ async fn serve_when_due<N: Node>(client: &Client<N>, blocked: &Arc<Blocked>) {
 
 /// Builds the reply for a client whose wait ended without data, and counts its command in the
 /// statistics.
-fn ended_reply<N: Node>(client: &Client<N>, blocked: &Blocked) -> Vec<u8> {
+fn ended_reply<N: Node>(client: &ringfort_server::Client<Worker<N>>, blocked: &Blocked) -> Vec<u8> {
     let unblocked = client.with_connection(|_, connection| {
         let unblocked = connection.take_unblocked();
         // As in Redis, disconnect the client so that it looks for the new primary.
