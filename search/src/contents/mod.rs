@@ -140,10 +140,16 @@ impl Statistics {
         self.document_bytes + self.inverted_bytes + self.vector_bytes
     }
 
-    /// Returns the part of that which counts against `maxmemory`. A graph shrinks only after its
-    /// repairs, and eviction would remove all keys meanwhile.
+    /// Returns the part of that which counts against `maxmemory`.
+    ///
+    /// A graph shrinks only after its repairs. Until then its unused slots count, or new keys would
+    /// take their room. But if the graph is larger than the documents, eviction would free too
+    /// little and remove all keys. So a slot counts for at most half the rest of a document.
     pub(crate) fn lasting_bytes(&self) -> usize {
-        self.memory_bytes() - self.reclaimable_bytes
+        let used_bytes = (self.vector_bytes - self.reclaimable_bytes).max(1);
+        let other_bytes = self.shared_value_bytes + self.document_bytes + self.inverted_bytes;
+        let counted_share = (other_bytes as f64 / 2.0 / used_bytes as f64).min(1.0);
+        self.memory_bytes() - (self.reclaimable_bytes as f64 * (1.0 - counted_share)) as usize
     }
 }
 
