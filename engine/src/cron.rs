@@ -88,7 +88,6 @@ impl<N: Node> Worker<N> {
         }
         self.maintain_tier();
         self.evict_if_over_memory();
-        self.disconnect_stalled_clients();
         self.shared().raise_memory_peak(self.memory_bytes() as i64, self.server().now().wall_ms);
         // This releases libraries that have been deleted since the last FCALL.
         self.functions();

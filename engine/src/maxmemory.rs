@@ -31,10 +31,11 @@ const CATCH_UP_STEPS_MAX: usize = 1024;
 const STALLED_FRACTION: u64 = 8;
 
 impl<N: Node> Worker<N> {
-    /// Evicts keys if earlier writes have left the node over `maxmemory`. Runs periodically.
+    /// Evicts keys or stalled clients if the node is over `maxmemory`. Runs periodically.
     pub(crate) fn evict_if_over_memory(&mut self) {
         if self.is_memory_limited() {
             let ledger = self.read_ledger();
+            self.disconnect_stalled_clients(&ledger);
             self.evict_in_background(ledger);
             self.report_memory();
         }
@@ -87,14 +88,13 @@ impl<N: Node> Worker<N> {
 
     /// Disconnects stalled clients if a cache is far over its limit. They would otherwise keep their
     /// memory on top of it for as long as nothing is written.
-    pub(crate) fn disconnect_stalled_clients(&mut self) {
+    fn disconnect_stalled_clients(&mut self, ledger: &Ledger) {
         let maxmemory = self.settings().maxmemory;
-        if !self.is_memory_limited() || !self.may_evict_early() || self.leaves_memory_to_primary() {
+        if !self.may_evict_early() || self.leaves_memory_to_primary() {
             return;
         }
-        let ledger = self.read_ledger();
         let excess_of_readers =
-            ledger.counted_bytes().saturating_sub(maxmemory) - self.excess_bytes(&ledger);
+            ledger.counted_bytes().saturating_sub(maxmemory) - self.excess_bytes(ledger);
         let bytes =
             excess_of_readers.min(ledger.clients).saturating_sub(maxmemory / STALLED_FRACTION);
         // The other workers close their clients for the same excess.
@@ -120,12 +120,16 @@ impl<N: Node> Worker<N> {
     /// Returns the node's balances, and keeps them for [`Node::on_memory_accounted`].
     pub(crate) fn read_ledger(&mut self) -> Ledger {
         let ledger = self.ledger();
+        self.note_ledger(ledger);
+        ledger
+    }
+
+    pub(crate) fn note_ledger(&mut self, ledger: Ledger) {
         let reader_bytes = self.reader_bytes(&ledger);
         let cron = self.cron_mut();
         cron.unreported_memory = Some(ledger);
         // Writes may take the room that readers have freed, and readers must not then reclaim it.
         cron.reader_bytes_at_write = cron.reader_bytes_at_write.min(reader_bytes);
-        ledger
     }
 
     /// Like [`Self::read_ledger`], but eviction then counts all accounts in full.

@@ -25,6 +25,7 @@ use ringfort_tier::Room;
 use super::WorkerTier;
 use super::backpressure::MemorySum;
 use super::eager::EagerPace;
+use crate::ledger::Ledger;
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -193,10 +194,10 @@ impl<N: Node> Worker<N> {
         (self.settings().maxmemory / MARGIN_FRACTION).min(MARGIN_BYTES_MAX)
     }
 
-    fn memory_sum(&self) -> MemorySum {
+    fn memory_sum(&self, ledger: &Ledger) -> MemorySum {
         let limit_bytes = self.settings().maxmemory;
         MemorySum {
-            counted_bytes: self.counted_memory_bytes(),
+            counted_bytes: ledger.counted_bytes(),
             limit_bytes: if limit_bytes == 0 { u64::MAX } else { limit_bytes },
             margin_bytes: self.margin_bytes(),
         }
@@ -204,10 +205,11 @@ impl<N: Node> Worker<N> {
 
     /// Adds up the node's memory, and returns how much this worker should demote.
     fn bytes_to_demote(&mut self) -> u64 {
-        let sum = self.memory_sum();
+        let ledger = self.ledger();
+        let sum = self.memory_sum(&ledger);
         if sum.counted_bytes <= sum.limit_bytes {
             // The values that reads load from now on must not count as those of the last write.
-            self.read_ledger();
+            self.note_ledger(ledger);
         }
         let own_bytes = self.growing_bytes();
         let has_staged = self.node_mut().staged_databases().next().is_some();

@@ -257,7 +257,7 @@ impl Server {
     }
 
     pub fn is_ringfort(&mut self) -> Result<bool> {
-        Ok(self.info("server")?.field("ringfort_version").is_some())
+        Ok(self.info("server")?.is_ringfort())
     }
 
     /// Returns the members of the server's cluster as it sees them, with itself first.

@@ -78,6 +78,10 @@ impl Info {
         self.field("redis_mode").or(self.field("server_mode")).unwrap_or("standalone")
     }
 
+    pub fn is_ringfort(&self) -> bool {
+        self.field("ringfort_version").is_some()
+    }
+
     /// Needs the sections `server` and `replication`.
     pub fn kind(&self) -> ProcessKind {
         if self.mode() == "sentinel" {

@@ -51,7 +51,10 @@ pub async fn run<R: Role, T, E>(
     command: &Command<'_>,
     running: Pin<&mut impl Future<Output = Result<T, E>>>,
 ) -> Result<T, E> {
-    let Some(kind) = kind_of(command).filter(|_| !client.caller.is_primary) else {
+    if client.caller.is_primary {
+        return running.await;
+    }
+    let Some(kind) = kind_of(command) else {
         return running.await;
     };
     // The command may close its own connection.

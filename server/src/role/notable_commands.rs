@@ -8,7 +8,7 @@ use ringfort_net::clock::wall_clock_us;
 
 use crate::role::operations::Role;
 use crate::role::server::Server;
-use crate::role::service::ServiceEvent;
+use crate::role::service::{Service, ServiceEvent};
 use crate::stats::command_log::{CommandCost, CommandLogEntry, CommandLogKind, EntryId};
 
 /// Records a command for which [`Server::is_notable`] holds. `client` is its client's ID.
@@ -54,25 +54,17 @@ fn log<R: Role>(role: &mut R, kind: CommandLogKind, command: &Command, client: u
     {
         return;
     }
-    let id = server.shared().next_log_entry[kind as usize].fetch_add(1, Relaxed);
-    let entry = CommandLogEntry {
-        id,
-        at_us: wall_clock_us(),
-        value: if kind == CommandLogKind::Slow { amount / 1000 } else { amount },
-        args: server.settings().logged_arguments.trim(command.shown_args()),
-        client,
-        peer: String::new(),
-        name: String::new(),
-    };
-    server.command_logs_mut().add(kind, entry, limits.entries_max);
+    let value = if kind == CommandLogKind::Slow { amount / 1000 } else { amount };
+    let args = server.settings().logged_arguments.trim(command.shown_args());
+    let entry = server.add_log_entry(kind, value, args, client);
     if server.connections().client_index(client).is_some() {
-        server.command_logs_mut().name_later((kind, id), client);
+        server.command_logs_mut().name_later(entry, client);
         return;
     }
     let own = server.id();
     let workers = server.workers();
     for home in (0..workers).filter(|home| *home != own) {
-        ask_name(role, home, client, (kind, id));
+        ask_name(role, home, client, entry);
     }
 }
 
@@ -88,6 +80,31 @@ fn ask_name<R: Role>(role: &mut R, home: usize, client: u64, entry: EntryId) {
             role.server_mut().command_logs_mut().name_entry(entry, known);
         });
     });
+}
+
+impl<R: Service> Server<R> {
+    /// Adds an entry to a command log, still without its client's address and name.
+    pub(crate) fn add_log_entry(
+        &mut self,
+        kind: CommandLogKind,
+        value: u64,
+        args: Vec<Vec<u8>>,
+        client: u64,
+    ) -> EntryId {
+        let id = self.shared().next_log_entry[kind as usize].fetch_add(1, Relaxed);
+        let entry = CommandLogEntry {
+            id,
+            at_us: wall_clock_us(),
+            value,
+            args,
+            client,
+            peer: String::new(),
+            name: String::new(),
+        };
+        let entries_max = self.settings().command_log(kind).entries_max;
+        self.command_logs_mut().add(kind, entry, entries_max);
+        (kind, id)
+    }
 }
 
 impl<R: Role> Server<R> {

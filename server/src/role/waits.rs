@@ -3,10 +3,7 @@
 //! A command waits in one of three places: in its connection's input before it starts, in its task,
 //! or with its reply. The event loop measures the first, and the role the others.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use futures_lite::future::poll_once;
-use ringfort_net::clock::wall_clock_us;
 use ringfort_net::{Ticks, Token};
 
 use crate::connection::id::ConnectionId;
@@ -15,7 +12,7 @@ use crate::role::client::Client;
 use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::role::service::Service;
-use crate::stats::command_log::{CommandLogEntry, CommandLogKind};
+use crate::stats::command_log::CommandLogKind;
 use crate::stats::waits::{CAUSE_NAMES, OpenWait, WaitCause};
 
 impl<R: Service> Server<R> {
@@ -30,20 +27,9 @@ impl<R: Service> Server<R> {
     /// Logs a long wait of `command`. `client` is the ID of one of this worker's clients.
     #[cold]
     pub fn log_wait(&mut self, cause: WaitCause, ns: u64, command: &str, client: u64) {
-        const KIND: CommandLogKind = CommandLogKind::Wait;
-        let id = self.shared().next_log_entry[KIND as usize].fetch_add(1, Relaxed);
-        let entry = CommandLogEntry {
-            id,
-            at_us: wall_clock_us(),
-            value: ns / 1000,
-            args: vec![CAUSE_NAMES[cause as usize].into(), command.into()],
-            client,
-            peer: String::new(),
-            name: String::new(),
-        };
-        let entries_max = self.settings().command_log(KIND).entries_max;
-        self.command_logs_mut().add(KIND, entry, entries_max);
-        self.command_logs_mut().name_later((KIND, id), client);
+        let args = vec![CAUSE_NAMES[cause as usize].into(), command.into()];
+        let entry = self.add_log_entry(CommandLogKind::Wait, ns / 1000, args, client);
+        self.command_logs_mut().name_later(entry, client);
     }
 
     /// Records a wait that has just ended, of the last command of the connection that `token`

@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn limits_are_inclusive() {
-        let (bytes, count) = (Limit::bytes(100), Limit::count(3));
+        let bytes = Limit::bytes(100);
+        let count = Limit::count(3);
         assert!(bytes.admits(100, 1000) && !bytes.admits(101, 1));
         assert!(count.admits(8192, 3) && !count.admits(8193, 1) && !count.admits(10, 4));
         assert!(bytes.admits_shrunk(50, 1000) && !bytes.admits_shrunk(51, 1));

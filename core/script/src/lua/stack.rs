@@ -538,8 +538,10 @@ impl Stack<'_> {
         // The parser interns the chunk name without protecting it from garbage collection. Pushing
         // the same string here keeps it alive.
         self.push_bytes(name.to_bytes());
-        let (start, length) = (source.as_ptr().cast::<c_char>(), source.len());
-        let (lua, memory) = (self.lua, memory_of(self.lua));
+        let start = source.as_ptr().cast::<c_char>();
+        let length = source.len();
+        let lua = self.lua;
+        let memory = memory_of(lua);
         // SAFETY: see above; the parser runs in protected mode.
         let parse = || unsafe {
             let was_lifted = std::mem::replace(&mut (*memory).heap.is_limit_suspended, false);

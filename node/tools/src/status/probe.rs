@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringfort_client::{
     Access, Address, Connection, Failure, Info, attribute, error_text, field, text,
 };
-use ringfort_cluster::sentinel::CHANNEL;
+use ringfort_cluster::sentinel::{CHANNEL, Hello};
 use ringfort_health::{Check, DIRECTIVES, Problem, ProcessKind, Severity};
 use ringfort_net::clock::wall_clock_ms;
 use ringfort_resp::{RemoteError, Value};
@@ -124,7 +124,7 @@ impl Prober {
             ProcessKind::Proxy => {}
             ProcessKind::Primary | ProcessKind::Replica => probe.read_node(&COMPARED_DIRECTIVES)?,
         }
-        if self.events > 0 && probe.state.is_ringfort() {
+        if self.events > 0 && probe.state.info.is_ringfort() {
             probe.read_events(self.events)?;
         }
         let is_standalone = probe.state.info.mode() == "standalone"
@@ -318,7 +318,7 @@ impl<'c> Probe<'c> {
     /// Whether a less privileged user could publish a hello, and so be sent the credentials.
     /// Ringfort accepts hellos only from administrators.
     fn may_have_forged_hellos(&mut self) -> Result<bool, Failure> {
-        if self.state.is_ringfort() {
+        if self.state.info.is_ringfort() {
             return Ok(false);
         }
         Ok(self.ask(&["ACL", "USERS"])?.members().len() != 1)
@@ -334,10 +334,6 @@ impl State {
     /// Returns the nodes to which a proxy sends writes.
     pub fn backends(&self) -> impl Iterator<Item = Address> {
         self.info.records("proxy_node_").filter_map(|it| Address::parse(attribute(it, "address")?))
-    }
-
-    pub fn is_ringfort(&self) -> bool {
-        self.info.field("ringfort_version").is_some()
     }
 
     /// Returns the processes that this one names.
@@ -400,7 +396,6 @@ fn peer(reply: &Value) -> Option<Peer> {
 }
 
 fn hello_sender(message: &Value) -> Option<Address> {
-    let hello = text(message.members().get(2)?);
-    let mut words = hello.split(',');
-    address(words.next()?, words.next()?)
+    let hello = Hello::read(text(message.members().get(2)?).as_bytes())?;
+    Some(Address { host: hello.host, port: hello.port })
 }

@@ -125,7 +125,9 @@ impl Shard<'_> {
         let keeps_data = |replica: &State| {
             replica.info.has("repl-protect-data", "yes")
                 || replica.info.has("repl-protect-data", "auto") && self.has_sentinels
-                || !replica.cluster.is_empty() && replica.is_ringfort() && primary.is_ringfort()
+                || !replica.cluster.is_empty()
+                    && replica.info.is_ringfort()
+                    && primary.info.is_ringfort()
         };
         saves || is_member(primary) || self.replicas().any(keeps_data)
     }
