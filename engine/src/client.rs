@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::effects::Effects;
+use ringfort_core::keyspace::extensions::ExtensionSettings;
 use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::view::KeyspaceSettings;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
@@ -33,14 +35,31 @@ pub struct Client<N: Node> {
     /// The locks of the enclosing transaction or script, if there is one.
     enclosing: Option<ParkedRef>,
     pub(crate) admission: Option<Rc<Admission>>,
-    /// Lowering `proto-max-bulk-len` could fail a running unit halfway, so the task keeps the value
-    /// from its start.
-    pub(crate) string_bytes_max: usize,
+}
+
+/// The settings that a task keeps from its start, because a change could fail a running unit halfway.
+#[derive(Clone)]
+pub(crate) struct KeptSettings {
+    string_bytes_max: usize,
+    /// They can decide which keys a command must lock.
+    extensions: ExtensionSettings,
+}
+
+impl KeptSettings {
+    fn of(settings: &KeyspaceSettings) -> KeptSettings {
+        let extensions = settings.extensions.clone();
+        KeptSettings { string_bytes_max: settings.string_bytes_max, extensions }
+    }
+
+    pub(crate) fn swap_with(&mut self, settings: &mut KeyspaceSettings) {
+        std::mem::swap(&mut self.string_bytes_max, &mut settings.string_bytes_max);
+        std::mem::swap(&mut self.extensions, &mut settings.extensions);
+    }
 }
 
 /// What the command has done so far. All copies of its client share it.
-#[derive(Default)]
 struct Outcome {
+    settings: RefCell<KeptSettings>,
     effects: RefCell<Effects>,
     /// Whether it has written since its last commit. Without a log, its effects do not show that.
     has_written: Cell<bool>,
@@ -56,7 +75,6 @@ impl<N: Node> Clone for Client<N> {
             command: self.command,
             enclosing: self.enclosing.clone(),
             admission: self.admission.clone(),
-            string_bytes_max: self.string_bytes_max,
         }
     }
 }
@@ -92,22 +110,31 @@ impl<N: Node> Client<N> {
             now: context.now,
             inside: false,
         };
-        Client::new(client, OWN_WORK, usize::MAX)
+        let settings = KeptSettings::of(&worker.borrow().keyspace().settings);
+        Client::new(client, OWN_WORK, KeptSettings { string_bytes_max: usize::MAX, ..settings })
     }
 
     fn new(
         client: ringfort_server::Client<Worker<N>>,
         command: &'static str,
-        string_bytes_max: usize,
+        settings: KeptSettings,
     ) -> Client<N> {
-        Client {
-            client,
-            outcome: Rc::default(),
-            command,
-            enclosing: None,
-            admission: None,
-            string_bytes_max,
-        }
+        let outcome = Rc::new(Outcome {
+            settings: RefCell::new(settings),
+            effects: RefCell::default(),
+            has_written: Cell::new(false),
+            doubt: Cell::new(None),
+        });
+        Client { client, outcome, command, enclosing: None, admission: None }
+    }
+
+    pub(crate) fn kept_settings(&self) -> KeptSettings {
+        self.outcome.settings.borrow().clone()
+    }
+
+    /// Adopts the settings that the client's own transaction has changed.
+    pub(crate) fn renew_settings(&self, settings: &KeyspaceSettings) {
+        self.outcome.settings.replace(KeptSettings::of(settings));
     }
 
     /// Runs `work` on the client's connection, and adopts the changes of its session. If the client
@@ -372,10 +399,10 @@ impl<N: Node> Worker<N> {
         F: FnOnce(Client<N>) -> T,
         T: Future<Output = Vec<u8>> + 'static,
     {
-        let bytes_max = self.keyspace().settings.string_bytes_max;
+        let settings = KeptSettings::of(&self.keyspace().settings);
         let command = connection.last_command();
         ringfort_server::start_task(self, index, connection, |client| {
-            task(Client::new(client, command, bytes_max))
+            task(Client::new(client, command, settings))
         })
     }
 

@@ -15,6 +15,7 @@
 //!    permissions, the loss of the slot, or a disconnect.
 //!
 //! XREADGROUP with CLAIM can also become ready as time passes, so its task checks it periodically.
+//! A command that replies with a part of the data at its timeout is served by its task in the same way.
 //!
 //! Several workers may try to serve a client that waits for several keys while its home worker ends
 //! the wait. Only one of them succeeds ([`Blocked::claim`]).
@@ -165,15 +166,17 @@ pub fn block<N: Node>(
 /// its arguments twice, and only the rare command that is checked periodically needs all of `client`.
 fn wait<N: Node>(client: Client<N>, mut parked: Parked) -> impl Future<Output = Vec<u8>> {
     let plain = ringfort_server::Client::clone(&client);
-    let mut checks = match parked.blocked.command.get().becomes_ready_over_time() {
-        true => serve_when_due(client, Arc::clone(&parked.blocked)).boxed_local(),
+    let command = parked.blocked.command.get();
+    let is_served_at_timeout = command.without_wait().is_some();
+    let deadline = parked.wait.deadline.take_if(|_| is_served_at_timeout);
+    let mut checks = match deadline.is_some() || command.becomes_ready_over_time() {
+        true => serve_when_due(client, Arc::clone(&parked.blocked), deadline).boxed_local(),
         false => std::future::pending().boxed_local(),
     };
     async move {
         let client = &plain;
         if let Some(deadline) = parked.wait.deadline {
-            let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
-            let limit_us = monotonic_us().saturating_add(left_ms.saturating_mul(1000));
+            let limit_us = monotonic_us().saturating_add(ms_until(deadline) * 1000);
             client.worker.borrow_mut().server_mut().calls_mut().limit(parked.ended_call, limit_us);
         }
         client.close_if_ended();
@@ -195,18 +198,28 @@ fn wait<N: Node>(client: Client<N>, mut parked: Parked) -> impl Future<Output = 
     }
 }
 
-/// Periodically tries to serve a client whose command can become ready without a write. Never
-/// returns.
-async fn serve_when_due<N: Node>(client: Client<N>, blocked: Arc<Blocked>) {
+/// Returns the time until a deadline in Unix milliseconds, but at most some centuries.
+fn ms_until(deadline: i64) -> u64 {
+    (deadline - ringfort_net::clock::wall_clock_ms()).clamp(0, 1 << 44) as u64
+}
+
+/// Periodically tries to serve a client whose command can become ready without a write, or must
+/// reply from `deadline` on. Never returns.
+async fn serve_when_due<N: Node>(client: Client<N>, blocked: Arc<Blocked>, deadline: Option<i64>) {
     let command = blocked.command.get();
+    let is_due = deadline.is_some();
+    let mut pause_ms = deadline.map_or(RECHECK_MS, ms_until);
     loop {
-        sleep_ms(&client.worker, RECHECK_MS).await;
-        client.wait_for_write_pause().await;
+        sleep_ms(&client.worker, std::mem::replace(&mut pause_ms, RECHECK_MS)).await;
+        if command.spec.may_write() {
+            client.wait_for_write_pause().await;
+        }
         let mut worker = client.worker.borrow_mut();
         let stripes = worker.stripes_of(&command);
         // If a stripe is locked, the next check tries again.
         if let Some(mut worker) = worker.lock_keys(&stripes, || command.keys()) {
-            let unserved = blocked.sources().find(|name| worker.serve(&blocked, name).is_err());
+            let unserved =
+                blocked.sources().find(|name| worker.serve(&blocked, name, is_due).is_err());
             if let Some(name) = unserved {
                 worker.keyspace_mut().note_touched(blocked.context.database, name);
             }
@@ -255,7 +268,8 @@ impl<N: Node> Worker<N> {
         let (reply_to, served) = ReplyTo::new(self.server().id());
         let (ended_call, ended) = self.server_mut().calls_mut().expect();
         let waits = &self.shared().key_waits;
-        let awaits_deletion = command.spec.waits_for == WaitsFor::EntriesForGroup;
+        let awaits_deletion =
+            matches!(command.spec.waits_for, WaitsFor::EntriesForGroup | WaitsFor::Samples);
         let blocked = Arc::new(Blocked {
             waiter: Waiter::new(waits.next.fetch_add(1, Relaxed), awaits_deletion),
             reply_to: Mutex::new(Some(reply_to)),
@@ -334,15 +348,20 @@ impl<N: Node> Worker<N> {
             }
             let blocked = lock(&self.shared().key_waits.blocked).get(&waiter).cloned();
             if let Some(blocked) = blocked {
-                self.serve(&blocked, name)?;
+                self.serve(&blocked, name, false)?;
             }
         }
         Ok(())
     }
 
-    /// Serves a blocked client if key `name` has data for it and no other worker was first. Fails
-    /// with the stripes of its command if one of them is unavailable.
-    fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
+    /// Serves a blocked client if key `name` has data for it or it `is_due`, and no other worker
+    /// was first. Fails with the stripes of its command if one of them is unavailable.
+    fn serve(
+        &mut self,
+        blocked: &Arc<Blocked>,
+        name: &[u8],
+        is_due: bool,
+    ) -> Result<(), NumberSet> {
         let context = CommandContext { now: self.server().now().wall_ms, ..blocked.context };
         let command = blocked.command.get();
         let key: Key = self.keyspace().hasher.key(name);
@@ -354,11 +373,14 @@ impl<N: Node> Worker<N> {
         let mut keys = context.keys(self.keyspace_mut(), None);
         // An expired key cannot serve the client. Do not delete it, since no command has accessed
         // it.
-        if keys.presence(&key) == Presence::Expired
-            || loaded.is_ok() && !command.is_ready(&mut keys, &key)
-        {
+        let is_ready = is_due
+            || keys.presence(&key) != Presence::Expired
+                && (loaded.is_err() || command.is_ready(&mut keys, &key));
+        if !is_ready {
             return Ok(());
         }
+        let without_wait = command.without_wait();
+        let command = without_wait.as_ref().map_or(command, OwnedCommand::get);
         if self.check_slots(std::iter::once(command), context.caller).is_err() {
             // The home worker is about to redirect the client.
             return Ok(());

@@ -23,6 +23,7 @@ mod growth;
 mod key_access;
 mod key_wait;
 mod ledger;
+mod links;
 pub mod locks;
 mod long_commands;
 mod maxmemory;

@@ -33,6 +33,7 @@ use crate::admission::{Admitted, Permit};
 use crate::cold::{LoadedValues, attempt_when_read};
 use crate::conflicts::Progress;
 use crate::execute::{Attempted, CommandContext};
+use crate::links;
 use crate::locks::Locked;
 use crate::node::Node;
 use crate::scripts::Reports;
@@ -99,7 +100,9 @@ pub fn start<N: Node>(
         worker.release_loaded(loaded, &context);
         return flow;
     }
-    let stripes = worker.stripes_of(&command);
+    let linked = worker.linked_keys(&command, context.database, None);
+    let keys = worker.key_set(command.keys().chain(links::names(&linked)));
+    let stripes = keys.stripes();
     if !worker.admits_unit(&stripes) {
         return worker.wait_as_unit(index, &stripes);
     }
@@ -107,7 +110,6 @@ pub fn start<N: Node>(
     connection.hold_invalidations();
     // Earlier commands of the pipeline may have used the same keys.
     worker.commit();
-    let keys = worker.key_set(command.keys());
     let locks = Locks::Keys(worker.lock_keys(keys));
     let command = OwnedCommand::from(command);
     worker.start_unit(index, connection, move |client| async move {

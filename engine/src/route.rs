@@ -168,6 +168,24 @@ impl<N: Node> Worker<N> {
         self.wait_for_stripes(index, &stripes)
     }
 
+    /// Adds the linked keys of a command to the guard of its own keys.
+    #[inline(never)]
+    fn lock_links_or_wait(
+        &mut self,
+        index: ConnectionId,
+        connection: &Connection<N>,
+        command: &Command,
+        prepared: &Prepared,
+    ) -> Result<(), Flow> {
+        if self.keyspace().lock_set().holds_node() {
+            return Ok(());
+        }
+        let database = connection.session().database;
+        let linked = self.linked_keys(command, database, prepared.first_key_of(command));
+        let locked = self.lock_linked(&linked);
+        locked.map_err(|more| self.wait_for_stripes(index, &self.stripes_of(command).union(more)))
+    }
+
     /// Queues a command for EXEC and replies QUEUED. Rejects it if it is not allowed, the node is
     /// out of memory, or the cluster checks fail.
     pub fn queue_command(&mut self, connection: &mut Connection<N>, command: &Command) -> Flow {
@@ -212,6 +230,11 @@ fn run_locked<N: Node>(
     prepared: &Prepared,
     handler: KeysHandler,
 ) -> Flow {
+    if command.spec.flags.contains(Flags::LINKED_KEYS)
+        && let Err(flow) = worker.lock_links_or_wait(index, connection, command, prepared)
+    {
+        return flow;
+    }
     connection.invalidate_before_reply();
     // A unit on these keys may have sent its messages while the command waited for the locks.
     worker.deliver_to_subscriber(index, connection);

@@ -281,13 +281,13 @@ impl<N: Node> Unit<N> {
     ) -> T {
         let record =
             |worker: &mut Worker<N>, guard: Option<&TaskGuard>, keys: Option<&LockedKeys>| {
-                let limit = &mut worker.keyspace_mut().settings.string_bytes_max;
-                let bytes_max = std::mem::replace(limit, self.client.string_bytes_max);
+                let mut settings = self.client.kept_settings();
+                settings.swap_with(&mut worker.keyspace_mut().settings);
                 let result = worker.record(&mut self.client.effects(), |worker| match guard {
                     Some(guard) => guard.parked_ref().with(worker, |worker| work(worker, None)),
                     None => work(worker, keys),
                 });
-                worker.keyspace_mut().settings.string_bytes_max = bytes_max;
+                settings.swap_with(&mut worker.keyspace_mut().settings);
                 result
             };
         match self.state.locks.borrow_mut().as_mut().expect(HAS_LOCKS) {

@@ -221,7 +221,9 @@ fn is_plain_write(command: &Command) -> bool {
         ("zadd", _) => is_number(2),
         _ => {
             spec.flags.contains(Flags::WRITE)
-                && !spec.flags.intersects(Flags::BLOCKING | Flags::PATTERN_KEYS)
+                && !spec
+                    .flags
+                    .intersects(Flags::BLOCKING | Flags::PATTERN_KEYS | Flags::LINKED_KEYS)
                 && !has_options_or_payload(command)
         }
     }

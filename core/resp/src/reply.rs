@@ -95,6 +95,13 @@ impl<'a> Reply<'a> {
         !self.is_cut
     }
 
+    /// Makes room for `bytes`, which sends the previous part of a streamed reply. Returns `false` if
+    /// the reply is truncated. Bulk strings do this themselves.
+    #[inline]
+    pub fn reserve(&mut self, bytes: usize) -> bool {
+        !self.is_cut && (self.out.capacity() - self.out.len() >= bytes || self.grow(bytes))
+    }
+
     pub fn simple(&mut self, text: &str) {
         self.simple_line(text.as_bytes());
     }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
-use ringfort_resp::error::CommandResult;
+use ringfort_resp::error::{CommandResult, Error};
 
 use crate::keyspace::keys::Keys;
 use crate::maintenance::eviction::CountedUses;
@@ -34,6 +34,8 @@ pub struct Wait {
 pub enum TimeoutReply {
     Null,
     NullArray,
+    /// The command could have replied with a part of the data, so a null would be misleading.
+    Refusal,
 }
 
 impl<'a> Cx<'a> {
@@ -89,6 +91,9 @@ impl TimeoutReply {
         match self {
             TimeoutReply::Null => reply.null(),
             TimeoutReply::NullArray => reply.null_array(),
+            TimeoutReply::Refusal => {
+                reply.error(&Error::new("ERR this command cannot block in a transaction or script"))
+            }
         }
     }
 }

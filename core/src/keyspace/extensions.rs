@@ -1,14 +1,68 @@
 //! A command's access to keys of an [extension](ringfort_store::extension) type.
 //!
-//! Each method fails with WRONGTYPE if the key holds anything but a `T`.
+//! Each method with a type `T` fails with WRONGTYPE if the key holds anything else.
+
+use std::any::Any;
+use std::sync::Arc;
 
 use ringfort_resp::error::Error;
+use ringfort_resp::slot::slot_of;
 use ringfort_store::extension::ExtensionValue;
 use ringfort_store::{Collection, EntryRef, Key, LargeValue, Type, Value, ValueMut};
 
 use super::keys::Keys;
 
+/// The directives of extension types, as one struct per type.
+#[derive(Clone, Debug, Default)]
+pub struct ExtensionSettings(Arc<[Box<dyn Any + Send + Sync>]>);
+
+impl ExtensionSettings {
+    pub fn new(all: Vec<Box<dyn Any + Send + Sync>>) -> ExtensionSettings {
+        ExtensionSettings(all.into())
+    }
+
+    pub fn get<T: Any>(&self) -> Option<&T> {
+        self.0.iter().find_map(|settings| settings.downcast_ref())
+    }
+}
+
+/// The names of keys that a command may use without naming them.
+pub type LinkedKeys = Vec<Box<[u8]>>;
+
 impl Keys<'_> {
+    /// Whether the value of `key` may link to the key `name`.
+    pub fn may_link(&self, key: &Key, name: &[u8]) -> bool {
+        !self.keyspace.settings.is_clustered || slot_of(name) == key.slot
+    }
+
+    /// Adds the keys that the value at `name` links to. It need not be in memory.
+    #[inline]
+    pub fn add_links(&self, name: &[u8], linked: &mut LinkedKeys) {
+        let key = self.key(name);
+        let links = self.keyspace.databases[self.database].links(&key);
+        linked.extend(links.filter(|link| self.may_link(&key, link)).map(Box::from));
+    }
+
+    /// Has the values that the key `old` links to refer to it as `new`. Call it before renaming.
+    pub fn rename_links(&mut self, old: &[u8], new: &[u8]) {
+        let mut linked = LinkedKeys::new();
+        self.add_links(old, &mut linked);
+        for name in &linked {
+            let key = self.key(name);
+            let Some(entry) = self.visible(&key).filter(|entry| !entry.is_cold()) else { continue };
+            let Value::Extension(value) = entry.value() else { continue };
+            let Some(descriptor) = value.descriptor() else { continue };
+            // A link to an earlier key named `new` must not come into effect again.
+            let links = descriptor.links().map(|link| match link {
+                _ if link == old => new,
+                _ if link == new => old,
+                _ => link,
+            });
+            let renamed = descriptor.with_links(&Vec::from_iter(links));
+            self.edit_untouched(&key, |entry, _| entry.set_descriptor(renamed));
+        }
+    }
+
     /// Looks up a value for reading, like [`Keys::read`].
     #[inline]
     pub fn read_extension<T: ExtensionValue>(&mut self, key: &Key) -> Result<Option<&T>, Error> {

@@ -3,7 +3,7 @@
 pub mod debug;
 pub mod digest;
 pub mod effects;
-mod extensions;
+pub mod extensions;
 pub mod flush;
 pub mod guards;
 pub mod key_list;

@@ -19,6 +19,7 @@ use ringfort_store::{Cursor, Database, Databases, EntryRef, Hasher, LockSet, Own
 
 use crate::clients::observers::KeyObservers;
 use crate::clients::waiters::WaitedKey;
+use crate::keyspace::extensions::ExtensionSettings;
 use crate::keyspace::guards::AbandonedStripes;
 use crate::keyspace::loaded_keys::LoadedKeys;
 use crate::keyspace::notify::{self, KeyEvents};
@@ -83,6 +84,9 @@ pub struct KeyspaceSettings {
     pub active_expire: bool,
     pub lazyfree_lazy_expire: bool,
     pub lazyfree_lazy_eviction: bool,
+    /// Whether the node is in cluster mode, where a value cannot link to a key in another slot.
+    pub is_clustered: bool,
+    pub extensions: ExtensionSettings,
 }
 
 impl KeyspaceSettings {
@@ -144,6 +148,8 @@ impl Default for KeyspaceSettings {
             is_dialect_of_file: false,
             doubts: Doubts::empty(),
             filter_defaults: FilterDefaults::STANDARD,
+            is_clustered: false,
+            extensions: ExtensionSettings::default(),
             has_replica_without_field_ttls: false,
             writes_held: false,
             spares_expired: false,

@@ -125,9 +125,13 @@ impl Database {
             && self.get(key).and_then(|entry| entry.record_id()) == Some(id)
     }
 
-    /// Calls `f` to move the value of `key` to or from the tier. `f` must not change the value
-    /// itself, because snapshots and the change feed are not told.
-    fn rearrange<R>(&mut self, key: &Key, f: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
+    /// Calls `f` to move the value of `key`, such as to or from the tier. `f` must not change the
+    /// value itself, because snapshots and the change feed are not told.
+    pub(super) fn rearrange<R>(
+        &mut self,
+        key: &Key,
+        f: impl FnOnce(&mut OwnedEntry) -> R,
+    ) -> Option<R> {
         let (data, context) = self.used_stripe_mut(key.slot)?;
         let place = data.place_of(key)?;
         let mut result = None;

@@ -35,10 +35,9 @@ impl Database {
         // Here the cursor's slot is an index into the stripe's tables. A compact stripe has only
         // one.
         let (data, _) = self.stripes.get_or_create(stripe);
-        if at == Cursor::at_slot(stripe * STRIPE_SLOTS)
-            && let Some(due) = &mut data.stripe.due_keys
-        {
-            due.field_expiries.defragment();
+        if at == Cursor::at_slot(stripe * STRIPE_SLOTS) {
+            data.stripe.due_keys.iter_mut().for_each(|due| due.field_expiries.defragment());
+            data.stripe.labels.iter_mut().for_each(|index| index.defragment());
         }
         let Some(table) = data.stripe.tables.get_mut(slot.place_in_stripe()) else {
             return Cursor::at_slot((stripe + 1) * STRIPE_SLOTS);
@@ -61,6 +60,7 @@ impl Database {
         if !self.stripes.try_lock(key.slot.stripe()) {
             return;
         }
+        self.defragment_descriptor(key, mover);
         let is_document = self.get(key).is_some_and(|entry| self.is_document(entry));
         let Some((data, counters)) = self.stripes.get_mut(key.slot.stripe()) else { return };
         let Some(place) = data.place_of(key) else { return };
@@ -78,5 +78,15 @@ impl Database {
         if has_copied {
             self.record_move(key);
         }
+    }
+
+    /// The label index shares a value's descriptor, so both must get the copy.
+    fn defragment_descriptor(&mut self, key: &Key<'_>, mover: &mut Mover) {
+        let Some(moved) = self.descriptor(key).and_then(|it| it.moved(mover)) else { return };
+        self.rearrange(key, |entry| {
+            if !entry.get().is_cold() {
+                entry.set_descriptor(moved);
+            }
+        });
     }
 }

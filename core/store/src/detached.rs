@@ -70,6 +70,9 @@ impl DetachedTables {
             if due_keys.is_some_and(|due| due.field_expiries.drop_some(left.max(1))) {
                 return true;
             }
+            if stripe.labels.as_mut().is_some_and(|index| index.drop_some(left.max(1))) {
+                return true;
+            }
             self.stripes.pop();
         }
         false

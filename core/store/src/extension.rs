@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 use ringfort_collections::defrag::{Defragment, Mover};
 
 pub use self::fields::{Fields, PAGE_BYTES, Pages};
-use crate::DropSome;
+use crate::{Descriptor, DropSome};
 
 /// Describes one type of extension value.
 #[derive(Debug)]
@@ -49,8 +49,19 @@ pub trait ExtensionValue: Any + BoxedValue + Debug + DropSome + Send {
         self.memory_bytes()
     }
 
-    /// Returns the fields to store. A large value must return its bulk as [`Saved::Parts`].
+    /// Returns the fields to store. A large value must return its bulk as [`Saved::Parts`] or
+    /// [`Saved::Fields`].
     fn save(&self) -> Vec<Saved>;
+
+    /// Returns the value's labels and links, if its type has any. The stripe's index accounts for
+    /// their memory, and defragments them.
+    fn descriptor(&self) -> Option<&Descriptor> {
+        None
+    }
+
+    /// Replaces the descriptor of a value that has one. Each link keeps its position, unless all
+    /// are removed.
+    fn set_descriptor(&mut self, _descriptor: Descriptor) {}
 }
 
 /// The operations of an [`ExtensionValue`] that return its box. They follow from [`Clone`] and
@@ -83,11 +94,13 @@ pub enum Field {
     Bytes(Vec<u8>),
 }
 
-/// One field that [`ExtensionValue::save`] returns.
+/// One or more fields that [`ExtensionValue::save`] returns.
 pub enum Saved {
     Field(Field),
     /// A string field that is written a part at a time, while the value itself may change.
     Parts(Box<dyn Parts>),
+    /// Any number of short fields that are produced as they are written, from a snapshot.
+    Fields(Box<dyn Iterator<Item = Field> + Send>),
 }
 
 /// A long string, as a snapshot of parts that each take some microseconds to produce.

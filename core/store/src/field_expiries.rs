@@ -28,10 +28,15 @@ pub(super) struct Deadline {
 pub(super) struct KeyId(u64);
 
 impl KeyId {
+    pub(super) const FIRST: KeyId = KeyId(0);
     const PLACE_MASK: u64 = STRIPE_SLOTS as u64 - 1;
 
     pub(super) fn new(hash: u64, slot: Slot) -> KeyId {
         KeyId(hash & !KeyId::PLACE_MASK | slot.place_in_stripe() as u64)
+    }
+
+    pub(super) fn next(self) -> Option<KeyId> {
+        self.0.checked_add(1).map(KeyId)
     }
 
     pub(super) fn place_in_stripe(self) -> usize {
@@ -84,7 +89,7 @@ impl FieldExpiries {
     /// Returns the hot or the cold hashes with a field that expired before `now`, the earliest first.
     pub(super) fn due(&self, now: i64, is_cold: bool) -> impl Iterator<Item = KeyId> {
         let order = if is_cold { &self.cold } else { &self.hot };
-        order.range(..(now, KeyId(0))).map(|((_, id), ())| id)
+        order.range(..(now, KeyId::FIRST)).map(|((_, id), ())| id)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (KeyId, Deadline)> {

@@ -30,6 +30,7 @@ pub mod cold;
 mod counters;
 mod database;
 mod defrag;
+mod descriptor;
 mod detached;
 mod entry;
 pub mod epoch;
@@ -40,6 +41,7 @@ pub mod extension;
 mod field_expiries;
 pub mod garbage;
 mod journal;
+mod label_index;
 mod large_string;
 mod layout;
 pub mod lock_queue;
@@ -70,10 +72,12 @@ pub use counters::{
     DatabaseTotals, DatasetCharge, swap_thread_dataset_bytes, thread_dataset_bytes,
 };
 pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
+pub use descriptor::{Descriptor, Label};
 pub use detached::DetachedTables;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};
 pub use garbage::DropSome;
 pub use journal::KeyJournal;
+pub use label_index::{LabelCursor, LabelHash};
 pub use layout::ACCESS_MAX;
 pub use locks::{
     Exclusive, KeyLockId, KeySet, LockSet, Refusal, SavedLockSet, StripeLocks, Waiter,

@@ -11,6 +11,7 @@ use super::counters::StripeCounters;
 use super::entry::{EntryRef, OwnedEntry};
 use super::expiry_queue::{self, ExpiryStep};
 use super::field_expiries::KeyId;
+use super::label_index::DescriptorState;
 use super::stripe_tables::StripeTables;
 use super::table::TableLocation;
 #[cfg(any(test, feature = "testing"))]
@@ -123,12 +124,17 @@ impl StripeData {
     ) {
         let number = self.stripe.table_number(slot);
         let StripeTables { tables, due_keys, .. } = &mut self.stripe;
+        let mut has_new_descriptor = false;
         let (before, after, earlier_expiry) = tables[number].update(place, |entry| {
             let before = entry.get().footprint();
             let old_expiry = entry.get().expire_at();
             let next_field = entry.get().field_deadline();
             let was_extended = entry.get().is_extended_stream();
+            let descriptor = entry.get().descriptor_state();
             f(entry);
+            let descriptor_now = entry.get().descriptor_state();
+            has_new_descriptor =
+                descriptor_now != descriptor && descriptor_now != DescriptorState::Cold;
             counters
                 .extended_streams
                 .change(was_extended.into(), entry.get().is_extended_stream().into());
@@ -143,6 +149,12 @@ impl StripeData {
             let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
             (before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
         });
+        if has_new_descriptor {
+            let entry = self.stripe.tables[number].entry(place);
+            let id = KeyId::new(hasher.hash(entry.key()), slot);
+            let descriptor = entry.descriptor().cloned();
+            self.stripe.set_descriptor(hasher, counters, id, descriptor.as_ref());
+        }
         if let Some(at) = earlier_expiry {
             self.may_expire = true;
             expiry_queue::schedule(&mut self.stripe, counters, number, at, |stripe| {
@@ -180,6 +192,10 @@ impl StripeData {
         if let Some(next) = entry.get().field_deadline() {
             stripe.add_field_expiry(counters, KeyId::new(key.hash, key.slot), next);
         }
+        if let descriptor @ Some(_) = entry.get().descriptor() {
+            let id = KeyId::new(key.hash, key.slot);
+            stripe.set_descriptor(context.hasher, counters, id, descriptor);
+        }
         if let Some(at) = entry.get().expire_at() {
             self.may_expire = true;
             expiry_queue::schedule(stripe, counters, number, at, |_| position);
@@ -214,8 +230,8 @@ impl StripeData {
     }
 
     /// Accounts for an entry that was removed from a stripe's hash table: passes it to a running
-    /// snapshot that still needs it, subtracts its bytes, and removes its key from the expiry
-    /// indexes.
+    /// snapshot that still needs it, subtracts its bytes, and removes its key from the
+    /// stripe's indexes.
     #[inline]
     fn note_removed(
         &mut self,
@@ -232,6 +248,10 @@ impl StripeData {
         }
         counters.entry_bytes.change(entry.memory_bytes(), 0);
         counters.extended_streams.change(entry.is_extended_stream().into(), 0);
+        if self.stripe.labels.is_some() && entry.descriptor_state() != DescriptorState::None {
+            let id = KeyId::new(hasher.hash(entry.key()), slot_of(entry.key()));
+            self.stripe.set_descriptor(hasher, counters, id, None);
+        }
         if let Some(due) = &mut self.stripe.due_keys {
             due.change(counters, |due| {
                 if let deadline @ Some(_) = entry.field_deadline() {
@@ -299,6 +319,9 @@ impl StripeData {
         counters.extended_streams.change(0, moved_streams);
         for (id, next) in other.stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
             self.stripe.add_field_expiry(counters, id, next);
+        }
+        for (id, descriptor) in other.stripe.labels.iter().flat_map(|index| index.iter()) {
+            self.stripe.set_descriptor(context.hasher, counters, id, Some(descriptor));
         }
     }
 
@@ -369,6 +392,7 @@ impl StripeData {
         assert_eq!(counted, TableCounts { len, expiring, table_bytes });
         let mut entry_bytes = 0;
         let mut extended_streams = 0;
+        let mut descriptors = 0;
         let mut deadlines = std::collections::BTreeMap::new();
         for table in &stripe.tables {
             table.check_invariants(stripe.positions(hasher));
@@ -378,8 +402,12 @@ impl StripeData {
                 extended_streams += usize::from(entry.is_extended_stream());
                 let id = KeyId::new(hasher.hash(entry.key()), slot_of(entry.key()));
                 deadlines.extend(entry.field_deadline().map(|next| (id, next)));
+                let indexed = stripe.labels.as_ref().and_then(|index| index.get(id));
+                assert!(entry.is_cold() || indexed == entry.descriptor());
+                descriptors += usize::from(indexed.is_some());
             });
         }
+        assert_eq!(descriptors, stripe.labels.iter().flat_map(|index| index.iter()).count());
         assert_eq!(entry_bytes, counters.entry_bytes.get());
         assert_eq!(extended_streams, counters.extended_streams.get());
         assert_eq!(deadlines.len(), counters.field_expiries.get());

@@ -18,8 +18,10 @@ use super::counters::StripeCounters;
 use super::entry::EntryRef;
 use super::expiry_queue::ExpiryQueue;
 use super::field_expiries::{Deadline, FieldExpiries, KeyId};
+use super::label_index::LabelIndex;
 use super::own_expiries::OwnExpiries;
 use super::table::{SlotTable, part_with};
+use crate::Descriptor;
 use crate::Hasher;
 use crate::Key;
 use crate::position::Positions;
@@ -46,6 +48,7 @@ pub(super) struct StripeTables {
     /// one per slot ([`STRIPE_SLOTS`]).
     pub(super) tables: Box<[SlotTable]>,
     pub(super) due_keys: Option<Box<ExpiryIndexes>>,
+    pub(super) labels: Option<Box<LabelIndex>>,
     /// The stripe's queue of soon-expiring keys, if active expiry has built one. It refers to
     /// entries by hash table and position, so it is discarded when the number of tables changes.
     pub(super) expiry_queue: Option<Box<ExpiryQueue>>,
@@ -187,16 +190,18 @@ impl StripeTables {
         self.expiry_queue = None;
         if count == 0 {
             self.due_keys = None;
+            self.labels = None;
         }
         counters.table_bytes.set(self.memory_bytes());
     }
 
-    /// Returns the bytes used by a stripe's hash tables, its active expiry queue and its expiry
+    /// Returns the bytes used by a stripe's hash tables, its active expiry queue and its
     /// indexes, excluding the entries.
     pub(super) fn memory_bytes(&self) -> usize {
         let buckets: usize = self.tables.iter().map(|table| table.counts().table_bytes).sum();
         let index_bytes = self.due_keys.as_deref().map_or(0, ExpiryIndexes::memory_bytes);
-        size_of_val(&*self.tables) + buckets + self.expiry_queue_bytes() + index_bytes
+        let label_bytes = self.labels.as_deref().map_or(0, LabelIndex::memory_bytes);
+        size_of_val(&*self.tables) + buckets + self.expiry_queue_bytes() + index_bytes + label_bytes
     }
 
     pub(super) fn expiry_queue_bytes(&self) -> usize {
@@ -212,6 +217,21 @@ impl StripeTables {
     ) {
         let due = self.due_keys.get_or_insert_default();
         due.change(counters, |due| due.field_expiries.change(id, None, Some(next)));
+    }
+
+    /// Replaces or removes the descriptor of a key in the label index.
+    #[cold]
+    pub(super) fn set_descriptor(
+        &mut self,
+        hasher: &Hasher,
+        counters: &StripeCounters,
+        id: KeyId,
+        descriptor: Option<&Descriptor>,
+    ) {
+        let index = self.labels.get_or_insert_default();
+        let bytes_before = index.memory_bytes();
+        index.set(hasher, id, descriptor);
+        counters.table_bytes.change(bytes_before, index.memory_bytes());
     }
 
     /// Returns the hot or the cold hashes with a field that expired before `now`, the earliest first.

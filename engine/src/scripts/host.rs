@@ -29,8 +29,9 @@ use crate::admission::{Admission, Permit};
 use crate::conflicts::Progress;
 use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
+use crate::links;
+use crate::locks::stripes_of_keys;
 use crate::node::Node;
-
 use crate::worker::Worker;
 
 /// A script's first time slice, in nanoseconds. It is long enough that few scripts become tasks.
@@ -192,36 +193,58 @@ impl<N: Node> ScriptHost<'_, N> {
 
     /// Locks what `command` needs beyond the declared keys, or else returns how the script continues.
     fn lock_more(&mut self, command: &Command) -> Result<(), HostCallStatus> {
-        let worker = &mut *self.worker;
-        let holds_node = self.progress.undo.is_none() && worker.keyspace().lock_set().holds_node();
-        let needs_node =
-            matches!(command.spec.handler, Handler::Node(_)) || command.has_pattern_keys();
-        // While a script was suspended, other clients have written the keys that it has not locked.
-        // Their expiry times and stream IDs could lie in the script's future.
-        if !holds_node && (needs_node || self.narrowed.is_some()) {
-            worker.scripts_mut().hints.add(self.script, Hint::WholeNode);
-            return Err(self.restart_or_widen(Restart::AllStripes));
+        if matches!(command.spec.handler, Handler::Keys(_)) && !command.has_pattern_keys() {
+            return self.lock_undeclared(|| command.keys());
         }
-        if needs_node {
-            self.progress.other_keys = None;
-            if command.spec.needs == Needs::Channel {
-                self.progress.asked = Some(Asked::SendMessages);
-                return Err(HostCallStatus::Again);
+        if !self.holds_node() {
+            return Err(self.ask_for_node());
+        }
+        self.progress.other_keys = None;
+        if command.spec.needs == Needs::Channel {
+            self.progress.asked = Some(Asked::SendMessages);
+            return Err(HostCallStatus::Again);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::lock_more`], for the keys that those of `command` link to.
+    #[cold]
+    fn lock_linked(&mut self, command: &Command) -> Result<(), HostCallStatus> {
+        let mut linked = self.worker.linked_keys(command, self.progress.context.database, None);
+        linked.retain(|name| !self.keys.iter().any(|declared| *declared == **name));
+        if linked.is_empty() { Ok(()) } else { self.lock_undeclared(|| links::names(&linked)) }
+    }
+
+    fn lock_undeclared<'k, I: Iterator<Item = &'k [u8]>>(
+        &mut self,
+        keys: impl Fn() -> I,
+    ) -> Result<(), HostCallStatus> {
+        if !self.holds_node() {
+            // While a script was suspended, other clients have written the keys that it has not
+            // locked. Their expiry times and stream IDs could lie in the script's future.
+            if self.narrowed.is_some() {
+                return Err(self.ask_for_node());
             }
-            return Ok(());
-        }
-        if !holds_node {
-            let stripes = worker.stripes_of(command);
-            let is_locked = worker.add_keys(&stripes, command.keys()).is_ok();
-            if !is_locked || worker.is_kept_for_blocked(&stripes) {
+            let stripes = stripes_of_keys(keys());
+            let is_locked = self.worker.add_keys(&stripes, keys()).is_ok();
+            if !is_locked || self.worker.is_kept_for_blocked(&stripes) {
                 return Err(self.restart_or_widen(Restart::Keys(stripes)));
             }
         }
         if let Some(other_keys) = &mut self.progress.other_keys {
             let hasher = &self.worker.keyspace().hasher;
-            other_keys.extend(command.keys().map(|name| hasher.key(name).fingerprint()));
+            other_keys.extend(keys().map(|name| hasher.key(name).fingerprint()));
         }
         Ok(())
+    }
+
+    fn holds_node(&self) -> bool {
+        self.progress.undo.is_none() && self.worker.keyspace().lock_set().holds_node()
+    }
+
+    fn ask_for_node(&mut self) -> HostCallStatus {
+        self.worker.scripts_mut().hints.add(self.script, Hint::WholeNode);
+        self.restart_or_widen(Restart::AllStripes)
     }
 
     /// Whether an undeclared key of `command` is in a slot that has been handed over while the
@@ -468,6 +491,13 @@ impl<N: Node> ScriptHost<'_, N> {
         if let Some(command) = &found
             && !self.stays_within_keys(command)
             && let Err(status) = self.lock_more(command)
+        {
+            return status;
+        }
+        if let Some(command) = &found
+            && command.spec.flags.contains(Flags::LINKED_KEYS)
+            && command.spec.takes(command.args.len())
+            && let Err(status) = self.lock_linked(command)
         {
             return status;
         }

@@ -556,5 +556,8 @@ fn run_session_command<N: Node>(
 }
 
 fn is_query(handler: Handler) -> bool {
-    matches!(handler, Handler::Node(NodeCommand::Search(SearchCommand::Query)))
+    matches!(
+        handler,
+        Handler::Node(NodeCommand::Search(SearchCommand::Query) | NodeCommand::LabelQuery)
+    )
 }

@@ -13,6 +13,7 @@ use ringfort_store::{EntryRef, OwnedEntry, Value};
 use super::host::ScriptState;
 use crate::conflicts::Progress;
 use crate::execute::CommandContext;
+use crate::links;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -125,7 +126,7 @@ impl Undo {
     /// the command, with its keys locked. Returns false if the command could not be undone.
     pub fn prepare<N: Node>(
         &mut self,
-        worker: &Worker<N>,
+        worker: &mut Worker<N>,
         command: &Command,
         CommandContext { database, now, .. }: CommandContext,
     ) -> bool {
@@ -138,8 +139,9 @@ impl Undo {
             return false;
         }
         self.note_effect(worker);
+        let linked = worker.linked_keys(command, database, None);
         let keyspace = worker.keyspace();
-        for bytes in command.keys() {
+        for bytes in command.keys().chain(links::names(&linked)) {
             let key = keyspace.hasher.key(bytes);
             let hash = key.fingerprint().hash;
             if self.has_saved(database, hash, bytes) {
@@ -150,6 +152,12 @@ impl Undo {
             let may_go = |at: i64| at < now;
             if !writes && !entry.is_some_and(|entry| entry.expire_at().is_some_and(may_go)) {
                 continue;
+            }
+            // The copy of a cold entry would lack its labels and links.
+            if entry.is_some_and(|entry| entry.is_cold())
+                && keyspace.databases[database].descriptor(&key).is_some()
+            {
+                return false;
             }
             let mut copied_bytes = entry.map_or(0, |entry| entry.memory_bytes());
             if copied_bytes > COPIED_BYTES_MAX && entry.is_some_and(shares_parts) {

@@ -11,6 +11,7 @@ use ringfort_commands::table::{
     Command, Flags, Handler, Needs, NodeCommand, OwnedCommand, SessionCommand,
 };
 use ringfort_core::clients::watch::{Presence, Watcher};
+use ringfort_core::keyspace::extensions::LinkedKeys;
 use ringfort_core::keyspace::keys::{Caller, presence};
 use ringfort_net::Ticks;
 use ringfort_resp::error::Error;
@@ -26,6 +27,7 @@ use crate::client::Client;
 use crate::conflicts::Progress;
 use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
+use crate::links;
 use crate::locks::{TaskGuard, stripes_of_keys};
 use crate::node::Node;
 use crate::scripts::InlineScripts;
@@ -56,6 +58,8 @@ pub(super) struct Execution {
     client: u64,
     user: Option<Arc<User>>,
     pub watched: WatchedKeys,
+    /// The keys that its commands may use through links.
+    pub linked: LinkedKeys,
     is_aborted: bool,
     has_promoted: bool,
     pub now: i64,
@@ -266,6 +270,7 @@ impl Execution {
     /// stripes.
     pub fn key_set<N: Node>(&self, worker: &Worker<N>) -> Option<KeySet> {
         let keys = self.commands().flat_map(|command| command.keys()).chain(self.watched.keys());
+        let keys = keys.chain(links::names(&self.linked));
         let keys = (!self.contents.needs_node).then(|| worker.key_set(keys))?;
         match &self.inline_scripts {
             Some(scripts) => scripts.add_keys(keys),

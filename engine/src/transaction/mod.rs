@@ -14,6 +14,7 @@ mod execution;
 use execution::{Execution, Step, TimeSlice};
 use ringfort_commands::table::{Command, Flags, Handler, Needs, NodeCommand, OwnedCommand};
 use ringfort_core::keyspace::effects::Effects;
+use ringfort_core::keyspace::extensions::LinkedKeys;
 use ringfort_net::Ticks;
 use ringfort_resp::error::Error;
 use ringfort_server::access::changes_users;
@@ -30,7 +31,7 @@ use crate::locks::{TaskGuard, all_stripes, any_own_stripe, lock_all, stripes_of_
 use crate::node::Node;
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker};
-use crate::{long_commands, node_commands, scripts};
+use crate::{links, long_commands, node_commands, scripts};
 
 /// Handles EXEC: runs the connection's queued transaction.
 pub fn exec<N: Node>(
@@ -100,6 +101,17 @@ pub fn exec<N: Node>(
         connection.session_mut().transaction = Some(transaction);
         return worker.wait_as_unit(index, &stripes);
     };
+    let mut linked = LinkedKeys::new();
+    if contents.flags.contains(Flags::LINKED_KEYS) {
+        let database = connection.session().database;
+        commands.clone().for_each(|it| linked.append(&mut locked.linked_keys(&it, database, None)));
+        let all = stripes.union(stripes_of_keys(links::names(&linked)));
+        if !locked.admits_unit(&all) || locked.lock_linked(&linked).is_err() {
+            drop(locked);
+            connection.session_mut().transaction = Some(transaction);
+            return worker.wait_as_unit(index, &all);
+        }
+    }
     // A transaction has no undo log, so its scripts cannot be rolled back.
     let exclusive = if contents.has_script { locked.try_exclusive() } else { None };
     if contents.has_script && exclusive.is_none() {
@@ -114,7 +126,7 @@ pub fn exec<N: Node>(
     // The transaction may become a task.
     connection.hold_invalidations();
     let mut execution = Execution::new(&locked, connection, command, *transaction, contents);
-
+    execution.linked = linked;
     if let Err(error) = execution.begin(&mut locked, connection.session(), Ok(())) {
         drop(exclusive);
         return locked.reject(connection, command.spec, error);
@@ -180,12 +192,22 @@ impl Contents {
                 matches!(command.spec.handler, Handler::Script(_) | Handler::Node(_));
             contents.needs_node |= command.get().needs() == Needs::WholeNode;
         }
+        if contents.flags.contains(Flags::LINKED_KEYS) {
+            contents.needs_node |= queue.iter().any(may_bring_links);
+        }
         contents
     }
 
     fn writes(&self) -> bool {
         self.flags.contains(Flags::WRITE)
     }
+}
+
+/// Whether a later command of a transaction may find links that were unknown at its start. Any other
+/// command links only keys that it names, or that those link to.
+fn may_bring_links(command: &OwnedCommand) -> bool {
+    matches!(command.spec.handler, Handler::Script(_))
+        || matches!(command.spec.name, "select" | "restore" | "restore-asking")
 }
 
 /// Starts a task that locks all stripes and then runs the transaction.
@@ -473,7 +495,7 @@ async fn run_in_task<N: Node>(
             } else if which == NodeCommand::ConfigSet {
                 let worker = client.worker.borrow();
                 execution.admission = Some(worker.admission(client.caller, false));
-                unit.client.string_bytes_max = worker.keyspace().settings.string_bytes_max;
+                unit.client.renew_settings(&worker.keyspace().settings);
             }
             answer
         }

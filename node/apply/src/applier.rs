@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::slots::SlotSet;
-use ringfort_commands::table::{Command, Handler, OwnedCommand, SessionCommand, lookup};
+use ringfort_commands::table::{Command, Flags, Handler, OwnedCommand, SessionCommand, lookup};
 use ringfort_core::keyspace::guards::ParkedRef;
 use ringfort_engine::cold::{ReadSet, wait_for_room};
 use ringfort_engine::locks::{lock, lock_all};
@@ -313,10 +313,11 @@ impl Applier {
         let queue = self.transaction.take()?;
         let needs_task = |command: &OwnedCommand| match command.spec.handler {
             Handler::Node(_) | Handler::Script(_) => true,
-            // After a SELECT, or with key patterns, the keys depend on the earlier commands. Their
-            // cold values cannot be loaded in advance.
+            // After a SELECT, or with key patterns or links, the keys depend on the earlier commands.
+            // Their cold values cannot be loaded in advance.
             Handler::Session(_) => cx.cold_reads().is_some(),
             _ if command.get().has_pattern_keys() => cx.cold_reads().is_some(),
+            _ if command.spec.flags.contains(Flags::LINKED_KEYS) => cx.cold_reads().is_some(),
             _ => !Self::try_load(cx, self.database, &command.get()),
         };
         if queue.iter().any(needs_task) {

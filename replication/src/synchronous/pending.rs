@@ -3,7 +3,7 @@
 //! A read must wait only for the writes that it can have seen (rule 4). The index is built from the
 //! log when a read needs it, so writes do not pay for it.
 
-use ringfort_commands::table::{self, Command, Handler};
+use ringfort_commands::table::{self, Command, Flags, Handler};
 use ringfort_resp::slot::{SLOTS, Slot, slot_of};
 use ringfort_resp::{Batch, Limits, Parser};
 
@@ -70,6 +70,9 @@ impl PendingWrites {
                 let end = offset + batch.end(at) as u64;
                 match table::resolve(&args) {
                     Ok(spec) if !spec.uses_data() => {}
+                    Ok(spec) if spec.flags.contains(Flags::LINKED_KEYS) => {
+                        self.add_to_all_slots(end)
+                    }
                     Ok(spec) if matches!(spec.handler, Handler::Keys(_)) => {
                         let command = Command { spec, args };
                         for key in command.keys() {

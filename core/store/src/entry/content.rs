@@ -116,7 +116,7 @@ impl OwnedEntry {
                 OwnedEntry::packed(key, packing, &packed, expire_at, access)
             }
             Collection::Large(large) => {
-                OwnedEntry::new(key, Content::Boxed(large), expire_at, access)
+                OwnedEntry::new(key, Content::Boxed(large), expire_at, access).with_own_name()
             }
         }
     }
@@ -221,7 +221,7 @@ impl EntryRef<'_> {
         if shape.kind == StorageKind::InlineRaw {
             copy.mark_raw();
         }
-        copy
+        copy.with_own_name()
     }
 }
 

@@ -23,6 +23,7 @@ use ringfort_tier::Record;
 
 use super::borrowed::{EntryRef, read_integer, used_while_cold};
 use super::content::Content;
+use crate::Descriptor;
 use crate::epoch::retire_entry;
 use crate::extension::ExtensionValue;
 use crate::garbage;
@@ -91,7 +92,24 @@ impl OwnedEntry {
             kind if kind.is_boxed() => Content::Boxed(self.take_boxed()),
             _ => return self.get().copy_as(key),
         };
-        OwnedEntry::new(key, content, expire_at, access)
+        OwnedEntry::new(key, content, expire_at, access).with_own_name()
+    }
+
+    /// Gives the value's descriptor, if it has one, the name of this entry.
+    pub(super) fn with_own_name(mut self) -> OwnedEntry {
+        let entry = self.get();
+        if let Some(descriptor) = entry.descriptor().filter(|it| it.key() != entry.key()) {
+            let renamed = descriptor.with_key(entry.key());
+            self.set_descriptor(renamed);
+        }
+        self
+    }
+
+    /// See [`ExtensionValue::set_descriptor`]. The value must be in memory.
+    pub fn set_descriptor(&mut self, descriptor: Descriptor) {
+        if let ValueMut::Extension(value) = self.value_mut() {
+            value.set_descriptor(descriptor);
+        }
     }
 
     /// The fast path for the most frequent write: overwrites a short string in place with another

@@ -6,8 +6,10 @@
 use ringfort_tier::Record;
 
 use super::EntryRef;
+use crate::Descriptor;
 use crate::cold;
 use crate::field_expiries::Deadline;
+use crate::label_index::DescriptorState;
 use crate::layout::{Footprint, KIND_SHIFT, StorageKind};
 use crate::value::{EMBSTR_BYTES_MAX, Encoding, Type, Value};
 
@@ -94,6 +96,27 @@ impl EntryRef<'_> {
         let after_record = &self.inline_value(self.shape())[size_of::<Record>()..];
         let at = i64::from_le_bytes(after_record.try_into().ok()?);
         Some(Deadline { at, is_cold: true })
+    }
+
+    #[inline]
+    pub(crate) fn descriptor_state(&self) -> DescriptorState {
+        match StorageKind::from_bits(self.header() >> KIND_SHIFT) {
+            StorageKind::Extension => self
+                .descriptor()
+                .map_or(DescriptorState::None, |it| DescriptorState::At(it.address())),
+            StorageKind::Cold if self.cold_type() == Type::Extension => DescriptorState::Cold,
+            _ => DescriptorState::None,
+        }
+    }
+
+    /// Returns the descriptor of a value that is in memory.
+    #[inline]
+    pub(crate) fn descriptor(&self) -> Option<&Descriptor> {
+        if StorageKind::from_bits(self.header() >> KIND_SHIFT) != StorageKind::Extension {
+            return None;
+        }
+        let Value::Extension(value) = self.value() else { return None };
+        value.descriptor()
     }
 
     /// Whether the value is a stream that needs RDB 14 ([`ringfort_collections::Stream::is_extended`]).

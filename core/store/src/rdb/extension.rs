@@ -41,8 +41,14 @@ impl ExtensionSlices {
     /// `None` at the end.
     fn step(&mut self, out: &mut Vec<u8>) -> Option<usize> {
         let start = out.len();
-        match self.fields.front()? {
+        match self.fields.front_mut()? {
             Saved::Field(field) => write_field(out, field, self.compress),
+            Saved::Fields(fields) => {
+                if let Some(field) = fields.next() {
+                    write_field(out, &field, self.compress);
+                    return Some(out.len() - start);
+                }
+            }
             Saved::Parts(parts) if parts.write(self.next_part, out) => {
                 let bytes = out.len() - start;
                 if let Some(measured) = &mut self.measured {
