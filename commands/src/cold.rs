@@ -1,7 +1,7 @@
 //! Finds the cold values that a command needs, so that they can be loaded before its handler runs.
 //!
 //! A command needs the values of all its keys, except those that it only overwrites or removes, and
-//! unless it has [`Flags::IGNORES_VALUES`].
+//! unless it has [`Flags::IGNORES_VALUES`]. It also needs those of its [linked keys](Command::linked_keys).
 
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_tier::Extent;
@@ -23,6 +23,7 @@ pub struct ColdValue {
 /// For a script, these are the values of its declared keys.
 pub fn needed_by(keys: &mut Keys, command: &Command) -> Vec<ColdValue> {
     let mut cold = values_of(keys, value_keys(command));
+    cold.extend(values_of(keys, command.linked_keys(keys)));
     if command.spec.flags.contains(Flags::IGNORES_VALUES | Flags::WRITE) {
         cold = documents_among(keys, command);
     }

@@ -29,6 +29,8 @@ use crate::table::{Command, Handler, OwnedCommand};
 
 pub struct Job {
     command: OwnedCommand,
+    /// The distinct keys that the command names or links to, and the entries of those that exist.
+    names: Vec<Box<[u8]>>,
     entries: Vec<OwnedEntry>,
     settings: KeyspaceSettings,
     hasher: Hasher,
@@ -71,9 +73,10 @@ impl Job {
 
     /// Takes the entries of a key command, whose stripes are locked.
     pub fn new(keys: Keys, command: OwnedCommand) -> Job {
+        let names = distinct_keys(&keys, &command.get());
         let Keys { keyspace, database, now, caller, .. } = keys;
         let writes = command.spec.may_write();
-        let entries = distinct_keys(&command.get()).filter_map(|name| {
+        let entries = names.iter().filter_map(|name| {
             let (key, database) = (keyspace.hasher.key(name), &mut keyspace.databases[database]);
             if !writes {
                 return Some(database.get(&key)?.copy_as(name));
@@ -88,6 +91,7 @@ impl Job {
         settings.notify.remove(EventClasses::KEY_MISS);
         Job {
             command,
+            names,
             entries,
             settings,
             hasher: keyspace.hasher.clone(),
@@ -101,8 +105,8 @@ impl Job {
 
     /// Runs the command. Values that it deletes go to this thread's lazy-free queue.
     pub fn run(self, reply: Reply) -> Outcome {
-        let Job { command, entries, settings, hasher, seed, database, now, caller, propagates } =
-            self;
+        let Job { command, names, entries, settings, hasher, seed, database, .. } = self;
+        let Job { now, caller, propagates, .. } = self;
         let command = command.get();
         let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
         let mut keyspace = Keyspace::new(hasher.clone(), database + 1, seed);
@@ -113,7 +117,7 @@ impl Job {
             keyspace.databases[database].insert(&hasher.key(&name), entry);
         }
         let writes = command.spec.may_write();
-        let written: Vec<_> = distinct_keys(&command).filter(|_| writes).collect();
+        let written = if writes { names } else { Vec::new() };
         for (number, name) in written.iter().enumerate() {
             keyspace.followers.watch(Watcher(number as u64), database, &hasher.key(name), false);
         }
@@ -127,19 +131,21 @@ impl Job {
             cx.reply.error(error);
         }
         let is_cut = cx.reply.is_cut();
-        let changes = if writes { Changes::of(keyspace, &written) } else { Changes::default() };
+        let changes = if writes { Changes::of(keyspace, written) } else { Changes::default() };
         Outcome { result, is_cut, changes }
     }
 }
 
-fn distinct_keys<'a>(command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+fn distinct_keys(keys: &Keys, command: &Command) -> Vec<Box<[u8]>> {
+    let linked = command.linked_keys(keys);
     let mut seen = HashSet::new();
-    command.keys().filter(move |name| seen.insert(*name))
+    let all = command.keys().chain(linked.iter().map(|name| &**name));
+    all.filter(|name| seen.insert(*name)).map(Box::from).collect()
 }
 
 impl Changes {
     /// Empties a job's key space. Each of the `names` is watched under its index.
-    fn of(mut keyspace: Keyspace, names: &[&[u8]]) -> Changes {
+    fn of(mut keyspace: Keyspace, names: Vec<Box<[u8]>>) -> Changes {
         let (mut entries, mut touched) = (Vec::new(), Vec::new());
         let database = keyspace.databases.last_mut().expect("the job's database is the last");
         for (number, name) in names.iter().enumerate() {
@@ -147,13 +153,13 @@ impl Changes {
             entries.extend(database.remove(&key));
             let stripes = ringfort_store::number_set::NumberSet::of(key.slot.stripe());
             if !keyspace.followers.is_clean(Watcher(number as u64), &stripes, |_, _| false) {
-                touched.push(Box::from(*name));
+                touched.push(name.clone());
             }
         }
         let mut effects = Effects::default();
         keyspace.swap_effects(&mut effects);
         Changes {
-            names: names.iter().map(|name| Box::from(*name)).collect(),
+            names,
             entries,
             touched,
             effects,

@@ -10,25 +10,25 @@ pub struct Module {
     pub name: &'static str,
     pub version: i64,
     /// How the names of its files in Redis's and Valkey's packages start.
-    files: [&'static str; 2],
+    files: &'static [&'static str],
     /// What the log says about such a line.
     pub notice: &'static str,
     /// Each of its commands is in one of these categories.
     categories: Acl,
 }
 
-pub const MODULES: [Module; 3] = [
+pub const MODULES: [Module; 4] = [
     Module {
         name: "ReJSON",
         version: 80800,
-        files: ["rejson", "libjson"],
+        files: &["rejson", "libjson"],
         notice: "loadmodule (JSON is built in)",
         categories: Acl::JSON,
     },
     Module {
         name: "bf",
         version: 80800,
-        files: ["redisbloom", "libvalkey_bloom"],
+        files: &["redisbloom", "libvalkey_bloom"],
         notice: "loadmodule (filters are built in)",
         categories: Acl::BLOOM
             .union(Acl::CUCKOO)
@@ -39,9 +39,16 @@ pub const MODULES: [Module; 3] = [
     Module {
         name: "search",
         version: 80800,
-        files: ["redisearch", "libsearch"],
+        files: &["redisearch", "libsearch"],
         notice: "loadmodule (search is built in)",
         categories: Acl::SEARCH,
+    },
+    Module {
+        name: "timeseries",
+        version: 81000,
+        files: &["redistimeseries"],
+        notice: "loadmodule (time series are built in)",
+        categories: Acl::TIMESERIES,
     },
 ];
 
@@ -65,6 +72,7 @@ pub fn register_types() {
         ringfort_json::TYPES,
         ringfort_filters::TYPES,
         ringfort_suggestions::TYPES,
+        ringfort_series::TYPES,
     ]);
 }
 

@@ -15,7 +15,7 @@
 //! | SORT with patterns | serialized, like all later ones of that database |
 //! | any other, even if it only reads the key, as COPY does | serialized first |
 
-use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::view::Keyspace;
 
 use crate::table::Command;
@@ -25,12 +25,13 @@ use crate::table::Command;
 #[cold]
 pub fn begin_write(keyspace: &mut Keyspace, database: usize, command: &Command, caller: Caller) {
     let omits = keyspace.may_omit() && !caller.is_script && is_unconditional(command);
+    let linked = command.linked_keys(&Keys { keyspace, database, now: 0, caller, first: None });
     let Keyspace { databases, hasher, .. } = keyspace;
     let database = &mut databases[database];
     if command.has_pattern_keys() {
         return database.forbid_omission();
     }
-    for key in command.keys().map(|key| hasher.key(key)) {
+    for key in command.keys().chain(linked.iter().map(|it| &**it)).map(|key| hasher.key(key)) {
         match omits {
             true => database.set_omitting(key.slot.stripe(), true),
             false => database.capture_key(&key),

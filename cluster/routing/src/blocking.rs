@@ -8,7 +8,7 @@ use ringfort_resp::text::number;
 /// timeout is invalid.
 pub fn timeout_ms(command: &Command) -> Option<u64> {
     let value = number::parse_double(command.args.at(timeout_position(command)?))?;
-    let ms = if reads_streams(command) { value } else { value * 1000.0 };
+    let ms = if counts_milliseconds(command) { value } else { value * 1000.0 };
     (ms > 0.0).then(|| ms.ceil() as u64)
 }
 
@@ -19,7 +19,7 @@ pub fn with_timeout(command: &Command, ms: u64) -> Option<Vec<u8>> {
     let position = timeout_position(command)?;
     // A node that rounds the timeout down to 0 would block forever.
     let ms = ms.max(2);
-    let timeout = if reads_streams(command) {
+    let timeout = if counts_milliseconds(command) {
         ms.to_string()
     } else if number::parse_integer(command.args.at(position)).is_some() {
         // Redis 5 accepts only whole seconds.
@@ -34,12 +34,19 @@ pub fn with_timeout(command: &Command, ms: u64) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+fn counts_milliseconds(command: &Command) -> bool {
+    reads_streams(command) || command.spec.waits_for == WaitsFor::Samples
+}
+
 fn reads_streams(command: &Command) -> bool {
     matches!(command.spec.waits_for, WaitsFor::Entries | WaitsFor::EntriesForGroup)
 }
 
 fn timeout_position(command: &Command) -> Option<usize> {
     let args = &command.args;
+    if command.spec.waits_for == WaitsFor::Samples {
+        return (4..args.len()).find(|at| args.is(at - 1, "block"));
+    }
     if !reads_streams(command) {
         return Some(match command.spec.name {
             "blmpop" | "bzmpop" => 1,
@@ -75,6 +82,7 @@ mod tests {
                 Some(5000),
                 "BLMOVEM a b LEFT LEFT 2 COUNT 3 OBO",
             ),
+            ("TS.READ block 0 BLOCK 7000 1", Some(7000), "TS.READ block 0 BLOCK 1050 1"),
             ("BZMPOP 0 1 a MIN", None, "BZMPOP 2 1 a MIN"),
             ("XREAD BLOCK 7000 STREAMS block 0", Some(7000), "XREAD BLOCK 1050 STREAMS block 0"),
             (

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use ahash::RandomState;
+use ringfort_commands::table::spec::FindKeys;
 use ringfort_commands::table::{Command, Split};
 use ringfort_resp::encode::write_command;
 use ringfort_resp::frame::members;
@@ -39,10 +40,11 @@ pub fn take_apart<P: Copy + Eq + std::hash::Hash>(
 ) -> Option<(Vec<CommandPart<P>>, Gather)> {
     let Command { spec, args } = command;
     // The number of arguments per key, including the key itself.
-    let step = match spec.split {
-        Split::Never | Split::Same | Split::Any | Split::All => return None,
-        Split::Sum | Split::Elements => 1,
-        Split::Ok => 2,
+    let step = match (spec.split, spec.keys.first()?.find) {
+        (Split::Sum | Split::Elements | Split::Ok, FindKeys::Range { step, .. }) => {
+            usize::from(step)
+        }
+        _ => return None,
     };
     if !(args.len() - 1).is_multiple_of(step) {
         return None;

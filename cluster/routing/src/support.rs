@@ -40,7 +40,8 @@ fn of_keys(spec: &Spec) -> Support {
     const PER_KEY: [&str; 9] =
         ["blpop", "brpop", "lmpop", "blmpop", "bzpopmin", "bzpopmax", "zmpop", "bzmpop", "xread"];
     let has_several_keys = spec.only_key().is_none() && may_have_keys(spec);
-    let only_reads_them = spec.flags & (Flags::READONLY | Flags::PATTERN_KEYS) == Flags::READONLY;
+    let other_keys = Flags::PATTERN_KEYS | Flags::LINKED_KEYS;
+    let only_reads_them = spec.flags & (Flags::READONLY | other_keys) == Flags::READONLY;
     match spec.split {
         Split::Never if PER_KEY.contains(&spec.name) => Support::PerKey,
         Split::Never if has_several_keys && only_reads_them => Support::Computed,
@@ -55,7 +56,8 @@ fn of_node(spec: &Spec, which: NodeCommand) -> Support {
         Publish | Spublish => Support::OneBackend,
         Search(SearchCommand::Config | SearchCommand::Cursor) => Support::Proxy,
         Search(_) if !spec.acl.contains(Acl::SEARCH) => Support::Refused,
-        Search(_) => Support::AllBackends,
+        Search(_) | LabelQuery => Support::AllBackends,
+        LabelShard => Support::Refused,
         Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Swapdb | Script | Function
         | Wait | PubsubChannels | PubsubNumsub | PubsubNumpat | PubsubShardchannels
         | PubsubShardnumsub => Support::AllBackends,

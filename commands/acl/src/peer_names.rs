@@ -46,9 +46,6 @@ const COMMANDS: &[&str] = &[
      ft.cursor ft.dictadd ft.dictdel ft.dictdump ft.drop ft.dropindex ft.explain ft.explaincli \
      ft.hybrid ft.info ft.profile ft.search ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen \
      ft.syndump ft.synupdate ft.tagvals",
-    // Time series.
-    "ts.add ts.alter ts.create ts.createrule ts.decrby ts.del ts.deleterule ts.get ts.incrby \
-     ts.info ts.madd ts.mget ts.mrange ts.mrevrange ts.queryindex ts.range ts.revrange",
     // Probabilistic types.
     "bf.add bf.card bf.debug bf.exists bf.info bf.insert bf.load bf.loadchunk bf.madd bf.mexists \
      bf.reserve bf.scandump cf.add cf.addnx cf.compact cf.count cf.debug cf.del cf.exists cf.info \
@@ -60,8 +57,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// Category names without their `@`. Valkey's release candidates differ on the hyphen.
-const CATEGORIES: &str =
-    "array bloom cms cuckoo json path-hash pathhash search tdigest timeseries topk";
+const CATEGORIES: &str = "array bloom cms cuckoo json path-hash pathhash search tdigest topk";
 
 /// Whether the lower-case `name` is a peer's command or `container|subcommand`.
 pub(super) fn is_command(name: &[u8]) -> bool {

@@ -213,6 +213,11 @@ impl Selector {
                 .is_none_or(|all| all.iter().any(|it| it.allows_prefix(prefix, access_flags)))
     }
 
+    pub fn allows_reading(&self, key: &[u8], database: usize) -> bool {
+        self.databases.as_ref().is_none_or(|all| all.contains(&database))
+            && self.keys.as_ref().is_none_or(|all| pattern::allow(all, key, KeyFlags::ACCESS))
+    }
+
     pub fn has_all_databases(&self) -> bool {
         self.databases.is_none()
     }

@@ -144,11 +144,11 @@ fn user_of_a_sentinel_may_publish_hellos() {
 
 #[test]
 fn rules_about_names_of_peers_are_kept_and_change_no_permission() {
-    let rules = "+get +@array -arset +vsim|key +ts.get -@search +module|load +acl|setrole";
+    let rules = "+get +@array -arset +vsim|key +vcard -@search +module|load +acl|setrole";
     let line = String::from_utf8(user(&rules.to_uppercase()).line()).unwrap();
     assert!(line.ends_with(&format!(" -@all {rules}")), "{line}");
     check(&format!("~* {rules}"), SCOPE, &[("get a", ""), ("acl list", "Command acl|list")]);
-    assert!(!user("~* &* +@all -@array -vadd -ts.add").is_restricted());
+    assert!(!user("~* &* +@all -@array -vadd -arget").is_restricted());
     assert!(user("+arset +vsim|key -arset -vsim").line().ends_with(b" -@all -arset -vsim"));
 }
 

@@ -175,6 +175,12 @@ impl User {
             .any(|selector| selector.has(spec) && selector.allows_prefix(prefix, access_flags))
     }
 
+    /// Whether the command `spec` may read a key that it has found by itself.
+    pub fn may_read_found(&self, spec: &Spec, key: &[u8], database: usize) -> bool {
+        self.selectors()
+            .any(|selector| selector.has(spec) && selector.allows_reading(key, database))
+    }
+
     /// Formats the user as a line of ACL LIST or an ACL file, with single spaces between words.
     pub fn line(&self) -> Vec<u8> {
         let mut words = vec![b"user".to_vec(), self.name.to_vec()];

@@ -7,6 +7,7 @@
 //! SCAN, FLUSHALL …), each worker handles its part in `ringfort_core::keyspace::scan` and
 //! `ringfort_core::keyspace::flush`.
 
+use ringfort_core::keyspace::extensions::LinkedKeys;
 use ringfort_core::keyspace::key_list::KeyList;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
@@ -14,7 +15,7 @@ use ringfort_core::maintenance::eviction;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
-use ringfort_store::{Key, OwnedEntry};
+use ringfort_store::{Descriptor, Key, OwnedEntry};
 
 use crate::handlers::context::Cx;
 
@@ -86,6 +87,11 @@ pub fn renamenx(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// Adds the keys whose links a RENAME updates.
+pub fn links_of_renamed(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
+    keys.add_links(args.at(1), linked);
+}
+
 /// Runs RENAME, or RENAMENX if `overwrite` is false, without writing a reply. Returns `false` and
 /// does nothing if both names are equal, or if the new name exists and `overwrite` is false. Fails
 /// if the source key does not exist.
@@ -96,6 +102,7 @@ fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> 
     if source.bytes == target.bytes || keys.write(&target).is_some() && !overwrite {
         return Ok(false);
     }
+    keys.rename_links(source.bytes, target.bytes);
     let Some(entry) = keys.take(&source) else { return Err(Error::NO_SUCH_KEY) };
     let replaced = keys.before_replacement(&target);
     put_new(keys, &target, entry.with_key(target.bytes));
@@ -144,9 +151,12 @@ pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
 /// emits the `new` and `copy_to` events. Returns `false` if the source does not exist.
 fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> Result<bool, Error> {
     let access = eviction::first_access(&keys.keyspace.settings, keys.now);
-    let Some(entry) = keys.peek(source).map(|entry| entry.copy_as(target.bytes)) else {
+    let Some(mut entry) = keys.peek(source).map(|entry| entry.copy_as(target.bytes)) else {
         return Ok(false);
     };
+    if let Some(descriptor) = keys.keyspace.databases[keys.database].descriptor(source) {
+        entry.set_descriptor(Descriptor::new(target.bytes, &[], descriptor.labels()));
+    }
     entry.get().set_access(access);
     let mut there = keys.in_database(database);
     super::reserve_replacement(&mut there, target, entry.get().memory_bytes())?;

@@ -44,11 +44,13 @@ use std::ops::Range;
 
 use context::Cx;
 use ringfort_core::command::growth;
+use ringfort_core::keyspace::extensions::LinkedKeys;
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
+use ringfort_series::commands::follow;
 use ringfort_sort::ColdSort;
 use ringfort_store::Hasher;
 use ringfort_store::values::algebra::{Operand, Probe};
@@ -68,7 +70,7 @@ impl Command<'_> {
         match self.spec.waits_for {
             WaitsFor::Nothing => false,
             WaitsFor::List | WaitsFor::ListToMove | WaitsFor::SortedSet => true,
-            WaitsFor::Entries | WaitsFor::EntriesForGroup => self.has_block(),
+            WaitsFor::Entries | WaitsFor::EntriesForGroup | WaitsFor::Samples => self.has_block(),
         }
     }
 
@@ -86,6 +88,7 @@ impl Command<'_> {
             WaitsFor::Entries | WaitsFor::EntriesForGroup => {
                 streams::read::is_ready(self, keys, key)
             }
+            WaitsFor::Samples => follow::is_ready(keys, &self.args),
         }
     }
 
@@ -104,8 +107,32 @@ impl Command<'_> {
                 let args = streams::read::resolve_last_ids(keys, &self.args);
                 OwnedCommand { spec: self.spec, args }
             }
+            WaitsFor::Samples => {
+                OwnedCommand { spec: self.spec, args: follow::settled(keys, &self.args) }
+            }
             _ => OwnedCommand::from(*self),
         }
+    }
+
+    /// Returns the form of a blocked command that replies with whatever data there is, if it does so
+    /// when its wait ends.
+    pub fn without_wait(&self) -> Option<OwnedCommand> {
+        let args = || follow::without_wait(&self.args);
+        (self.spec.waits_for == WaitsFor::Samples)
+            .then(|| OwnedCommand { spec: self.spec, args: args() })
+    }
+
+    /// Returns the keys that the command may use besides its own, which must be locked. They are
+    /// locked, loaded and captured like those, but the user needs no permission for them.
+    #[inline]
+    pub fn linked_keys(&self, keys: &Keys) -> LinkedKeys {
+        let mut linked = LinkedKeys::new();
+        if self.spec.flags.contains(Flags::LINKED_KEYS)
+            && let Some(find) = self.spec.links
+        {
+            find(keys, &self.args, &mut linked);
+        }
+        linked
     }
 
     /// Returns whether the command can read keys that are not among its arguments, as SORT does

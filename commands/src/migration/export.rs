@@ -6,7 +6,8 @@
 //! - A write to a key that was already swept is forwarded as its propagated command.
 //! - A write to a key that is not swept yet is not sent, because the sweep will see its result.
 //! - A command with keys on both sides of the sweep (RENAME, SMOVE …) cannot be replayed on the
-//!   target. Its keys are sent as they are after the command, and count as sent from then on.
+//!   target. Its keys are sent as they are after the command, and count as sent from then on. The
+//!   keys that its values link to count as its own.
 //!
 //! Nothing is copied when a migration starts. Memory is needed only for commands that are queued
 //! but not taken yet. The sweep queues only about as much as is taken. The caller must bound the
@@ -25,7 +26,7 @@ use ringfort_store::{EntryRef, Key, OwnedEntry, Value};
 
 use super::large_value::LargeValueExport;
 use super::target_reads::TargetReads;
-use crate::table::{Command, OtherDatabase};
+use crate::table::{Command, Flags, OtherDatabase};
 
 #[derive(Default)]
 pub struct SlotExporter {
@@ -242,6 +243,8 @@ impl SlotExporter {
             let Some((_, first)) = keys().next().filter(|(_, key)| self.has_slot(key.slot)) else {
                 continue;
             };
+            let linked = linked_keys(keyspace, database, &command);
+            let keys = || keys().chain(linked.iter().map(|key| (database, *key)));
             let (mut sent, mut missing, mut is_torn) = (false, false, false);
             for (database, key) in keys() {
                 is_torn |= !torn.is_empty() && torn.contains(&(database, key.bytes.into()));
@@ -515,4 +518,19 @@ impl TargetQueue {
         write(last);
         self.bytes += last.len() - before;
     }
+}
+
+/// Returns the keys in the same slot that a logged command may have changed through links. A key
+/// that it has created is logged as a command of its own.
+fn linked_keys<'k>(keyspace: &'k Keyspace, database: usize, command: &Command) -> Vec<Key<'k>> {
+    let mut linked = Vec::new();
+    if command.spec.flags.contains(Flags::LINKED_KEYS) {
+        for key in command.keys().map(|name| keyspace.hasher.key(name)) {
+            let links = keyspace.databases[database].links(&key);
+            linked.extend(
+                links.map(|name| keyspace.hasher.key(name)).filter(|it| it.slot == key.slot),
+            );
+        }
+    }
+    linked
 }

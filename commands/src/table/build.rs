@@ -6,7 +6,8 @@ use ringfort_store::PointRead;
 
 use super::spec::{
     Acl, Argument, ArgumentKind, BeginSearch, Docs, FindKeys, Flags, Handler, KeyFlags, KeySpec,
-    Needs, NodeCommand, OtherDatabase, ScriptCommand, SessionCommand, Spec, Split, WaitsFor,
+    LinkFinder, Needs, NodeCommand, OtherDatabase, ScriptCommand, SessionCommand, Spec, Split,
+    WaitsFor,
 };
 use crate::handlers::context::Cx;
 
@@ -32,6 +33,7 @@ impl Spec {
             needs: Needs::Nothing,
             other_database: OtherDatabase::Never,
             keys: &[],
+            links: None,
             declared_subcommands: &[],
             docs: Docs {
                 summary: "",
@@ -112,6 +114,11 @@ impl Spec {
     pub const fn keys(mut self, keys: &'static [KeySpec]) -> Spec {
         self.keys = keys;
         self
+    }
+
+    pub const fn links(mut self, finder: LinkFinder) -> Spec {
+        self.links = Some(finder);
+        self.flags("linked_keys")
     }
 
     pub const fn arguments(mut self, arguments: &'static [Argument]) -> Spec {

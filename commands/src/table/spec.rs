@@ -4,6 +4,8 @@
 //! have the same meaning as in the COMMAND and COMMAND DOCS replies of Redis 7 (redis.io, "Command
 //! tips" and "Key specifications").
 
+use ringfort_core::keyspace::extensions::LinkedKeys;
+use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::CommandResult;
 use ringfort_store::PointRead;
@@ -46,6 +48,8 @@ pub struct Spec {
     pub needs: Needs,
     pub other_database: OtherDatabase,
     pub keys: &'static [KeySpec],
+    /// Set together with [`Flags::LINKED_KEYS`].
+    pub(crate) links: Option<LinkFinder>,
     /// The command's subcommands as declared in its command group's source file, before they get
     /// IDs. Used only to assemble the command table.
     pub(super) declared_subcommands: &'static [Spec],
@@ -101,6 +105,10 @@ pub enum ArgumentKind {
 
 /// A handler for a data command. It runs while the stripes of the command's keys are locked.
 pub type KeysHandler = fn(&mut Cx, &Args) -> CommandResult;
+
+/// Adds the keys that a command may use besides those that it names, which are locked. In a
+/// transaction it is called before the first command, so it must not depend on the values' contents.
+pub type LinkFinder = fn(&Keys, &Args, &mut LinkedKeys);
 
 /// Selects how a command is executed.
 #[derive(Clone, Copy, Debug)]
@@ -287,6 +295,10 @@ pub enum NodeCommand {
     ProxyRebalance,
     ProxySlots,
     Search(SearchCommand),
+    /// A query that finds values by their labels, and the part of it that a coordinator sends to a
+    /// shard.
+    LabelQuery,
+    LabelShard,
 }
 
 impl NodeCommand {
@@ -430,6 +442,9 @@ pub enum WaitsFor {
     /// The blocked command waits for new stream entries for a consumer group (XREADGROUP). Deleting
     /// the stream deletes the group and ends the wait.
     EntriesForGroup,
+    /// The command waits for a number of samples if it has the BLOCK option (TS.READ). After its
+    /// timeout or its key's deletion, it replies with those that there are.
+    Samples,
 }
 
 /// Which key of a command, if any, can be in another database that is named in its arguments.
@@ -596,6 +611,8 @@ flags! {
         ALL_DATABASES = 26, "all_databases";
         // The command uses only its keys' existence, types, expiry times and access clocks.
         IGNORES_VALUES = 27, "ignores_values";
+        // The command can also use the keys that its keys' values link to.
+        LINKED_KEYS = 28, "linked_keys";
     }
 }
 
@@ -609,7 +626,8 @@ impl Flags {
         .union(Flags::PATTERN_KEYS)
         .union(Flags::STREAMED)
         .union(Flags::ALL_DATABASES)
-        .union(Flags::IGNORES_VALUES);
+        .union(Flags::IGNORES_VALUES)
+        .union(Flags::LINKED_KEYS);
 }
 
 flags! {
@@ -643,6 +661,7 @@ flags! {
         TOPK = 25, "topk";
         TDIGEST = 26, "tdigest";
         SEARCH = 27, "search";
+        TIMESERIES = 28, "timeseries";
     }
 }
 

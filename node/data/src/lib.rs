@@ -14,6 +14,7 @@ mod maxmemory_warnings;
 mod restrictions;
 mod routing;
 mod search;
+mod series;
 mod settings;
 mod shared;
 mod shutdown;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::{Config, Directive, EvictionPolicy, RdbCompat, SetError};
+use ringfort_core::keyspace::extensions::ExtensionSettings;
 use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
 use ringfort_engine::tier::TierSettings;
 use ringfort_engine::{DefragSettings, Settings};
@@ -226,6 +227,8 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         import_mode: config.valkey.import_mode,
         lazyfree_lazy_expire: memory.lazyfree_lazy_expire,
         lazyfree_lazy_eviction: memory.lazyfree_lazy_eviction,
+        is_clustered: config.cluster.cluster_enabled,
+        extensions: ExtensionSettings::new(vec![Box::new(config.series.defaults())]),
         ..KeyspaceSettings::default()
     }
 }

@@ -203,6 +203,7 @@ async fn run_as_task(
         (ConfigSet, _) => config::set(client, args).await,
         (ConfigResetstat | ConfigRewrite, _) => reconfigure::run(client, which, args).await,
         (Search(which), _) => super::search::run(client, which, args).await,
+        (LabelQuery, _) => super::search::find_series(client, args).await,
         (Keys, _) => all_keys::keys(client, &args.args().iter().collect::<Vec<_>>()).await,
         (Dbsize, _) => all_keys::dbsize(client).await,
         (Randomkey, _) => all_keys::random_key(client).await,

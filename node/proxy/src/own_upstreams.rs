@@ -580,6 +580,7 @@ pub fn null_array(protocol: Protocol) -> &'static [u8] {
 fn null_of(spec: &Spec, protocol: Protocol) -> &'static [u8] {
     match (spec.waits_for, protocol) {
         (WaitsFor::ListToMove, Protocol::Resp2) if spec.name != "blmovem" => b"$-1\r\n",
+        (WaitsFor::Samples, _) => b"*0\r\n",
         _ => null_array(protocol),
     }
 }

@@ -1,10 +1,12 @@
-//! The `FT.*` commands, for which the proxy [coordinates](ringfort_queries::coordinator) its backends.
+//! The `FT.*` commands and the queries for time series by their labels, for which the proxy
+//! [coordinates](ringfort_queries::coordinator) its backends.
 
 use std::sync::{Arc, Mutex};
 
 use ringfort_commands::table::{NodeCommand, SearchCommand};
 use ringfort_process::reconfigure;
 use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
+use ringfort_queries::series::LabelQuery;
 use ringfort_queries::{Call, Queries, libraries, settings};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
@@ -98,4 +100,11 @@ pub async fn run(
         SearchCommand::Cursor => coordinator::cursors::run(call).await,
         _ => coordinator::run(call, which).await,
     }
+}
+
+pub async fn find_series(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let shared = Arc::clone(&client.worker.borrow().shared);
+    let config = Arc::clone(&client.worker.borrow().config);
+    let call = Call::new(client, args, &shared.search.queries, &config)?;
+    coordinator::series::run(LabelQuery::parse(call, 0)?).await
 }

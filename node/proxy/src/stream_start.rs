@@ -1,9 +1,9 @@
-//! Fixes the position from which a blocking XREAD reads, before it is forwarded.
+//! Fixes the position from which a blocking XREAD or TS.READ reads, before it is forwarded.
 //!
 //! A node resolves `$` when the command arrives. After a failover or a migration, the proxy
 //! resends the command, and the new node would skip the entries that were added meanwhile. So the
-//! proxy looks up each stream's last ID first, and forwards explicit IDs. If that lookup fails,
-//! the node gets `$`, and reports any error itself.
+//! proxy looks up each key's last ID or time first, and forwards explicit ones. If that lookup
+//! fails, the node gets `$`, and reports any error itself.
 
 use ringfort_commands::table::{Command, OwnedCommand, WaitsFor};
 use ringfort_resp::Value;
@@ -27,23 +27,28 @@ for at = 1, #info, 2 do
   if info[at] == 'last-generated-id' then return info[at + 1] end
 end";
 
-/// Returns the positions of the key and the ID of each stream that is read from its end.
+/// Returns the positions of the key and the start of each stream or series that is read from its end.
 fn relative_starts(command: &Command) -> Vec<(usize, usize)> {
-    let streams = command.keys().len();
-    let positions = command.key_positions().map(|key_at| (key_at, key_at + streams));
-    positions.filter(|(_, id_at)| command.args.get(*id_at) == Some(b"$")).collect()
+    let relative: &[&[u8]] = match command.spec.waits_for {
+        WaitsFor::Entries => &[b"$"],
+        WaitsFor::Samples => &[b"$", b"+"],
+        _ => return Vec::new(),
+    };
+    let keys_len = command.keys().len();
+    let positions = command.key_positions().map(|key_at| (key_at, key_at + keys_len));
+    positions
+        .filter(|(_, at)| command.args.get(*at).is_some_and(|it| relative.contains(&it)))
+        .collect()
 }
 
 impl Proxy {
     /// Whether a blocking command must go through [`forward`]. A ring never moves a stream.
     pub(super) fn needs_stream_start(&self, command: &Command) -> bool {
-        matches!(command.spec.waits_for, WaitsFor::Entries)
-            && !matches!(self.places, RoutingTable::Ring(..))
-            && !relative_starts(command).is_empty()
+        !matches!(self.places, RoutingTable::Ring(..)) && !relative_starts(command).is_empty()
     }
 }
 
-/// Forwards the XREAD of the client that is blocked on `call`, with explicit IDs.
+/// Forwards the command of the client that is blocked on `call`, with explicit IDs.
 pub async fn forward(
     worker: Handle,
     call: u64,
@@ -69,13 +74,37 @@ async fn with_explicit_ids(worker: &Handle, kind: UpstreamKind, command: &OwnedC
     let command = command.get();
     let mut words: Vec<Vec<u8>> = command.args.iter().map(<[u8]>::to_vec).collect();
     let starts = relative_starts(&command);
-    let lookups = starts.iter().map(|(key_at, _)| last_id(worker, kind, command.args.at(*key_at)));
+    let lookups = starts.iter().map(|(key_at, start_at)| async move {
+        let key = command.args.at(*key_at);
+        match command.spec.waits_for {
+            WaitsFor::Samples => first_time(worker, kind, key, command.args.at(*start_at)).await,
+            _ => last_id(worker, kind, key).await,
+        }
+    });
     for ((_, id_at), id) in starts.iter().zip(join_all(lookups).await) {
         if let Ok(id) = id {
             words[*id_at] = id;
         }
     }
     encoded(words.iter().map(Vec::as_slice))
+}
+
+/// Returns the time for which `start`, which is `+` or `$`, stands in the series `key`.
+async fn first_time(
+    worker: &Handle,
+    kind: UpstreamKind,
+    key: &[u8],
+    start: &[u8],
+) -> Result<Vec<u8>, Error> {
+    let last = match read_value(worker, kind, key, &[b"TS.GET", key]).await {
+        Err(error) if error.0.ends_with("the key does not exist") => Value::Null,
+        reply => reply?,
+    };
+    let time = match last.members() {
+        [Value::Integer(time), _] => time.saturating_add(i64::from(start == b"$")),
+        _ => 0,
+    };
+    Ok(time.to_string().into_bytes())
 }
 
 /// Returns the ID for which `$` stands in the stream `key`. A node may lack a command or refuse it

@@ -1,4 +1,4 @@
-//! One `FT.*` command: its permissions, the thread that it runs on, and when it ends.
+//! One query or other `FT.*` command: its permissions, the thread that it runs on, and when it ends.
 
 use std::collections::HashSet;
 use std::pin::pin;
@@ -39,7 +39,7 @@ const HALF_CLOSED_MS: f64 = 1000.0;
 /// The estimated time for a byte of a command, or for a word of the catalog, in a description.
 const DESCRIBING_NS: usize = 100;
 
-/// One `FT.*` command of a client.
+/// One such command of a client.
 pub struct Call<'a, R: Role> {
     pub client: &'a Client<R>,
     pub args: Arc<OwnedArgs>,
@@ -102,6 +102,11 @@ impl<'a, R: Role> Call<'a, R> {
     /// Fails unless the client may read all keys that the index can cover.
     pub fn check_access(&self, definition: &Definition) -> Result<(), Error> {
         self.check(&definition.prefixes, KeyFlags::ACCESS)
+    }
+
+    pub(crate) fn may_read(&self, key: &[u8]) -> bool {
+        let user = self.client.restricted_user();
+        user.is_none_or(|user| user.may_read_found(self.spec, key, self.client.database))
     }
 
     /// Fails unless the client has this `access` to all keys with these prefixes.

@@ -1,5 +1,6 @@
-//! What a data node and a proxy both do for the `FT.*` commands: they check permissions, choose the
-//! thread that a query runs on, keep cursors, and [coordinate](coordinator) several shards.
+//! What a data node and a proxy both do for the `FT.*` commands and for queries by labels: they check
+//! permissions, choose the thread that a query runs on, keep cursors, and
+//! [coordinate](coordinator) several shards.
 
 #![forbid(unsafe_code)]
 
@@ -8,6 +9,7 @@ pub mod coordinator;
 mod cursors;
 pub mod libraries;
 mod memory;
+pub mod series;
 pub mod settings;
 mod supervision;
 

@@ -68,7 +68,6 @@ fn everything_unsupported_is_named() {
             "Redis 8.8.0, standalone",
             "vectorset (built in)",
             "Warning: The module json is Valkey's",
-            "Warning: The module timeseries",
             "Warning: The module redisgears_2",
             "Blocker: The module own",
             "4 in use, 2 unsupported",

@@ -201,17 +201,17 @@ fn a_bad_configuration_is_an_error_with_its_line() {
     assert!(text(&option.stderr).contains("FATAL CONFIG FILE ERROR"), "{option:?}");
 }
 
-/// Regression: Redis 8's packages load a module that Ringfort lacks, whether or not it is used.
+/// Regression: Redis Stack's packages load a module that Ringfort lacks, whether or not it is used.
 #[test]
 fn a_missing_module_stops_startup_only_if_a_key_needs_it() {
-    let start = || Start::ringfort(1).configuration("loadmodule /lib/redistimeseries.so\n");
+    let start = || Start::ringfort(1).configuration("loadmodule /lib/redisgears.so\n");
     let log = start().node().log();
-    assert!(log.contains("The module /lib/redistimeseries.so is not loaded"), "{log}");
+    assert!(log.contains("The module /lib/redisgears.so is not loaded"), "{log}");
 
-    let rdb = b"REDIS0010\x07\x07sensors\x81\x4d\x20\xc1\xf9\x36\x0f\x10\x07";
+    let rdb = b"REDIS0010\x07\x07sensors\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00";
     let (status, log) = start().with_file("dump.rdb", rdb).refused();
     assert!(!status.success(), "{log}");
-    assert!(log.contains("key \"sensors\": value of the module type 'TSDB-TYPE'"), "{log}");
+    assert!(log.contains("key \"sensors\": value of the module type 'vectorset'"), "{log}");
 }
 
 #[test]

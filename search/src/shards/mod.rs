@@ -66,6 +66,22 @@ pub struct Holdings {
     pub targets: Vec<String>,
 }
 
+impl Holdings {
+    /// Returns the slots that the shard has any keys of.
+    pub fn held(&self) -> Slots {
+        &self.whole | &self.leaving | &self.arriving
+    }
+
+    /// Begins a shard's reply. An array for the stable slots and one for the open slots must follow.
+    pub fn begin_reply(&self, reply: &mut Reply, has_cursor: bool) {
+        reply.array(REPLY_LEN + usize::from(has_cursor));
+        for slots in [&self.whole, &self.leaving, &self.arriving] {
+            reply.text(&wire::slots_text(slots));
+        }
+        reply.array_of(&self.targets, |reply, address| reply.text(address));
+    }
+}
+
 impl Header {
     /// Ends the list of open slots if the coordinator takes reduced rows. Earlier releases read it
     /// as an empty range, and send all rows.
@@ -108,11 +124,7 @@ impl Header {
 fn write_reply(holdings: &Holdings, stable: &[Part], open: &[Part], has_cursor: bool) -> Vec<u8> {
     let mut out = Vec::new();
     let reply = &mut Reply::new(&mut out, Protocol::Resp2);
-    reply.array(REPLY_LEN + usize::from(has_cursor));
-    for slots in [&holdings.whole, &holdings.leaving, &holdings.arriving] {
-        reply.text(&wire::slots_text(slots));
-    }
-    reply.array_of(&holdings.targets, |reply, address| reply.text(address));
+    holdings.begin_reply(reply, has_cursor);
     wire::write_parts(reply, stable);
     wire::write_parts(reply, open);
     out
@@ -141,7 +153,7 @@ pub fn answer(
     }
     let stable = request.gather(&stable, extent, budget)?;
     let mut listed = Vec::new();
-    let held = (&holdings.whole | &holdings.leaving | &holdings.arriving) & open;
+    let held = holdings.held() & open;
     if !held.is_empty() {
         listed =
             request.gather(&View::of_slots(contents, now, &held, budget)?, Extent::All, budget)?;
@@ -174,6 +186,10 @@ pub enum Coverage {
 }
 
 impl ShardReply {
+    pub fn stable(&self) -> &[Resp] {
+        &self.stable
+    }
+
     /// Fails if the reply does not have the expected form.
     pub fn parse(reply: Resp) -> Result<ShardReply, Error> {
         let Resp::Array(mut members) = reply else { return Err(INVALID_REPLY) };

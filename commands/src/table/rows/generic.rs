@@ -142,6 +142,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("2.2.0", "O(1)", "Removes a key's time to live."),
     Spec::new("rename", 3)
         .run(keys::rename)
+        .links(keys::links_of_renamed)
         .flags("write")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "OW update")])
@@ -149,6 +150,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.0.0", "O(1)", "Renames a key, replacing any key that has the new name."),
     Spec::new("renamenx", 3)
         .run(keys::renamenx)
+        .links(keys::links_of_renamed)
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "OW insert")])

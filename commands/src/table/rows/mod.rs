@@ -20,6 +20,7 @@ mod pubsub;
 mod scripting;
 mod search;
 mod sentinel;
+mod series;
 mod server;
 mod set;
 mod sorted_set;
@@ -60,6 +61,8 @@ const FAMILIES: &[(&str, Acl, &[Spec])] = &[
     ("tdigest", Acl::TDIGEST, filters::TDIGEST),
     ("search", Acl::SEARCH, search::COMMANDS),
     ("search", Acl::empty(), search::INTERNAL),
+    ("timeseries", Acl::TIMESERIES, series::COMMANDS),
+    ("timeseries", Acl::empty(), series::INTERNAL),
 ];
 
 /// The number of top-level commands, not counting subcommands.

@@ -10,11 +10,11 @@ use crate::report::listed;
 const BUILT_IN: [&str; 2] = ["vectorset", "lua"];
 
 /// The modules that Ringfort has built in.
-const SUPPORTED: [&str; 3] = ["bf", "ReJSON", "search"];
+const SUPPORTED: [&str; 4] = ["bf", "ReJSON", "search", "timeseries"];
 
 /// The other modules that the packages of Redis and Redis Stack load whether or not they are used. The
 /// other parts of the check report their commands and key types.
-const BUNDLED: [&str; 3] = ["timeseries", "RedisCompat", "redisgears_2"];
+const BUNDLED: [&str; 2] = ["RedisCompat", "redisgears_2"];
 
 /// Returns whether the server has search.
 pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<bool, Failure> {

@@ -119,6 +119,25 @@ choices! {
         No = "no",
     }
 
+    pub enum DuplicatePolicy {
+        Block = "block",
+        First = "first",
+        Last = "last",
+        Min = "min",
+        Max = "max",
+        Sum = "sum",
+    }
+
+    pub enum SeriesEncoding {
+        Compressed = "compressed",
+        Uncompressed = "uncompressed",
+    }
+
+    pub enum ShardProtocol {
+        Internal = "INTERNAL",
+        Gears = "GEARS",
+    }
+
     pub enum AppendFsync {
         EverySecond = "everysec",
         Always = "always",

@@ -102,12 +102,19 @@ impl Setting for Secret {
 /// Validators for directives whose text has a restricted format.
 pub mod check {
     use ringfort_cluster::announce::{HOST_NAME_BYTES_MAX, IP_BYTES_MAX, is_host_name, is_name};
+    use ringfort_series::options::DefaultRule;
 
     use super::Reason;
 
     /// Fails with `reason` unless `is_valid`.
     fn require(is_valid: bool, reason: &'static str) -> Result<(), Reason> {
         if is_valid { Ok(()) } else { Err(reason.into()) }
+    }
+
+    pub fn compaction_policy(policy: &[u8]) -> Result<(), Reason> {
+        let reason =
+            "each rule must be aggregator:duration:retention[:alignment], such as avg:1M:7d";
+        require(DefaultRule::parse_all(policy).is_some(), reason)
     }
 
     pub fn db_filename(name: &[u8]) -> Result<(), Reason> {

@@ -12,6 +12,7 @@ pub mod process;
 pub mod redis;
 pub mod replication;
 pub mod search;
+pub mod series;
 pub mod threading;
 pub mod tier;
 pub mod tls;
@@ -23,7 +24,7 @@ use std::sync::LazyLock;
 use super::directive::Directive;
 
 /// Returns each topic's heading in the manual and its directives.
-pub fn topics() -> [(&'static str, &'static [Directive]); 16] {
+pub fn topics() -> [(&'static str, &'static [Directive]); 17] {
     [
         ("Network", network::DIRECTIVES),
         ("Access", access::DIRECTIVES),
@@ -34,6 +35,7 @@ pub fn topics() -> [(&'static str, &'static [Directive]); 16] {
         ("Tier", tier::DIRECTIVES),
         ("Encodings", encoding::DIRECTIVES),
         ("Search", search::DIRECTIVES),
+        ("Time series", series::DIRECTIVES),
         ("Monitoring", monitoring::DIRECTIVES),
         ("Persistence", persistence::DIRECTIVES),
         ("Replication", replication::DIRECTIVES),
@@ -60,10 +62,11 @@ pub fn find(name: &[u8]) -> Option<&'static Directive> {
 
 /// Returns whether `name` is a directive that has no effect on a proxy, but on the nodes behind it.
 pub fn is_for_data_nodes(name: &[u8]) -> bool {
-    const TOPICS: [&[Directive]; 7] = [
+    const TOPICS: [&[Directive]; 8] = [
         memory::DIRECTIVES,
         tier::DIRECTIVES,
         encoding::DIRECTIVES,
+        series::DIRECTIVES,
         persistence::DIRECTIVES,
         replication::DIRECTIVES,
         cluster::DIRECTIVES,

@@ -33,7 +33,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::Control;
 use crate::worker::{Client, Worker, WorkerHandle};
-use crate::{search, shutdown};
+use crate::{search, series, shutdown};
 
 /// Returns the address of the control thread, which only a cluster node has.
 fn control_thread(worker: &WorkerHandle) -> Option<WorkerId<Control>> {
@@ -115,6 +115,8 @@ pub async fn answer(
             hot_keys::run(&client, which, &args.args()).await
         }
         Search(which) => search::run(&client, which, args).await,
+        LabelQuery => series::run(&client, args).await,
+        LabelShard => series::answer_as_shard(&client, args).await,
         Migrate => migrate::run(client, args).await,
         Info => info::run(client, args).await,
         MemoryStats | MemoryDoctor | MemoryMallocStats | MemoryPurge => {

@@ -71,7 +71,7 @@ pub fn involves_others(client: &Client, which: SearchCommand) -> Result<bool, Er
     Ok(!is_alone)
 }
 
-fn holdings(worker: &Worker) -> Holdings {
+pub fn holdings(worker: &Worker) -> Holdings {
     let Some(cluster) = &worker.node().cluster else {
         let whole = if worker.node().shared.history.is_replica() {
             Slots::new()

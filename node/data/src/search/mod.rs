@@ -38,6 +38,7 @@ use ringfort_search::schema::Definition;
 use ringfort_server::fields;
 use ringfort_store::number_set::NumberSet;
 
+use crate::shared::DataShared;
 use crate::worker::{Client, Worker};
 
 type Call<'a> = ringfort_queries::Call<'a, Worker>;
@@ -81,6 +82,19 @@ fn is_from_valkey(client: &Client) -> bool {
         && client.worker.borrow().node().shared.history.dialect() == Dialect::Valkey
 }
 
+/// Starts a query with this node's limits.
+pub fn new_call<'a>(
+    client: &'a Client,
+    args: &OwnedArgs,
+    shared: &'a DataShared,
+) -> Result<Call<'a>, Error> {
+    let config = Arc::clone(&client.worker.borrow().node().config);
+    let mut call = Call::new(client, args, &shared.queries, &config)?;
+    call.is_script_killed = Worker::is_exclusive_script_killed;
+    call.memory_limit = memory::limit_of_queries;
+    Ok(call)
+}
+
 pub async fn run(
     client: &Client,
     which: SearchCommand,
@@ -92,9 +106,7 @@ pub async fn run(
     let client = &client;
     let shared = Arc::clone(&client.worker.borrow().node().shared);
     let config = Arc::clone(&client.worker.borrow().node().config);
-    let mut call = Call::new(client, args, &shared.queries, &config)?;
-    call.is_script_killed = Worker::is_exclusive_script_killed;
-    call.memory_limit = memory::limit_of_queries;
+    let call = new_call(client, args, &shared)?;
     settle(client).await?;
     match which {
         Config if args.args().is(1, "get") => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringfort_commands::table::SearchCommand;
 use ringfort_resp::error::Error;
 use ringfort_search::catalog::Catalog;
-use ringfort_search::shards::{self, Coverage, Header, ShardReply, pages};
+use ringfort_search::shards::{self, Coverage, Header, ShardReply, Slots, pages};
 
 use super::asking::{ANSWER_MS, ask_for_rows, time_limit_ms};
 use super::received::Received;
@@ -13,14 +13,14 @@ use super::{Layout, Placement, Shards, UNSETTLED, cursors};
 use crate::Call;
 
 /// Replies that cover all slots.
-struct Rounds {
-    last: Vec<ShardReply>,
+pub struct Rounds {
+    pub last: Vec<ShardReply>,
     /// Of the shards that have sent those.
-    addresses: Vec<String>,
+    pub addresses: Vec<String>,
     /// Empty unless some slots are open.
-    earlier: Vec<ShardReply>,
+    pub earlier: Vec<ShardReply>,
     /// The memory of both rounds.
-    received: Received,
+    pub received: Received,
 }
 
 /// Answers a query or FT.INFO. Fails with TRYAGAIN unless all shards have `catalog`.
@@ -31,7 +31,11 @@ pub async fn query<N, R: Shards<N>>(
 ) -> Result<Vec<u8>, Error> {
     let definition = Arc::clone(&catalog.find(call.args.args().at(1))?.definition);
     call.check_access(&definition)?;
-    let header = Header::new(catalog.stamp(), call.defaults);
+    let defaults = call.defaults;
+    let header = |open: &Slots| {
+        let header = Header { open: open.clone(), ..Header::new(catalog.stamp(), defaults) };
+        ["_FT.SHARD".to_owned()].into_iter().chain(header.words()).collect()
+    };
     if which == SearchCommand::Info {
         let rounds = gather(call, header, ANSWER_MS).await?;
         let state = shards::merge_info(&rounds.last)?;
@@ -54,23 +58,21 @@ pub async fn query<N, R: Shards<N>>(
     call.reply(call.compute(merge).await?)
 }
 
-/// Sends the command to all shards until their replies are complete.
-async fn gather<N, R: Shards<N>>(
+/// Sends the command to all shards until their replies are complete. `header` returns the words
+/// that precede it when these slots are open.
+pub async fn gather<N, R: Shards<N>>(
     call: &Call<'_, R>,
-    mut header: Header,
+    header: impl Fn(&Slots) -> Vec<String>,
     timeout_ms: u64,
 ) -> Result<Rounds, Error> {
     let worker = &call.client.worker;
     let Layout { mut addresses, placement } = worker.borrow().layout()?;
-    if placement == Placement::Moving {
-        header.open = shards::all_slots();
-    }
+    let mut open = if placement == Placement::Moving { shards::all_slots() } else { Slots::new() };
     let mut earlier = None;
     let mut received = Received::new(call);
     loop {
-        let header_words = header.words();
-        let mut words = vec![&b"_FT.SHARD"[..]];
-        words.extend(header_words.iter().map(String::as_bytes));
+        let header_words = header(&open);
+        let mut words = Vec::from_iter(header_words.iter().map(String::as_bytes));
         words.extend(call.words());
         let mut replies = Vec::new();
         let mut senders = Vec::new();
@@ -90,7 +92,7 @@ async fn gather<N, R: Shards<N>>(
         let is_same_layout =
             || worker.borrow().layout().is_ok_and(|now| now.placement == placement);
         let coverage = match placement {
-            Placement::Cluster => shards::coverage(&replies, &header.open),
+            Placement::Cluster => shards::coverage(&replies, &open),
             Placement::Fixed(_) if !is_same_layout() => Coverage::Incomplete,
             _ if failure.is_some() => Coverage::Incomplete,
             // A backend that has become a replica answers for no slot.
@@ -105,12 +107,12 @@ async fn gather<N, R: Shards<N>>(
         match coverage {
             Coverage::Incomplete => return Err(failure.unwrap_or(UNSETTLED)),
             Coverage::Opened(_) if call.budget.is_over() => return Err(UNSETTLED),
-            Coverage::Opened(open) => {
-                header.open = open;
+            Coverage::Opened(wider) => {
+                open = wider;
                 earlier = None;
                 received = Received::new(call);
             }
-            Coverage::Complete if header.open.is_empty() || earlier.is_some() => {
+            Coverage::Complete if open.is_empty() || earlier.is_some() => {
                 let earlier = earlier.unwrap_or_default();
                 return Ok(Rounds { last: replies, addresses: senders, earlier, received });
             }

@@ -1,10 +1,11 @@
-//! Runs the `FT.*` commands on all shards, for a cluster node or a proxy.
+//! Runs the `FT.*` commands and queries by labels on all shards, for a cluster node or a proxy.
 
 mod asking;
 mod catalogs;
 pub mod cursors;
 mod gathering;
 mod received;
+pub mod series;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ pub async fn run<N, R: Shards<N>>(
     which: SearchCommand,
 ) -> Result<Vec<u8>, Error> {
     let worker = &call.client.worker;
-    let until_us = monotonic_us() + PATIENCE_US;
+    let patience = Patience::begin();
     let known = worker.borrow().catalog();
     // Only a query is worth trying with the known catalog, as each shard then checks it.
     if matches!(which, SearchCommand::Query | SearchCommand::Info)
@@ -91,16 +92,32 @@ pub async fn run<N, R: Shards<N>>(
         }
     }
     loop {
-        let error = match run_reconciled(&mut call, which).await {
-            Err(error) if is_temporary(&error) => error,
+        match run_reconciled(&mut call, which).await {
+            Err(error) if is_temporary(&error) => patience.pause(&call, error).await?,
             result => return result,
-        };
-        if monotonic_us() > until_us || call.budget.is_over() {
+        }
+    }
+}
+
+/// The time for which a command is retried.
+struct Patience {
+    until_us: u64,
+}
+
+impl Patience {
+    fn begin() -> Patience {
+        Patience { until_us: monotonic_us() + PATIENCE_US }
+    }
+
+    /// Waits before the next attempt, or fails with the `error` of the last one.
+    async fn pause<N, R: Shards<N>>(&self, call: &Call<'_, R>, error: Error) -> Result<(), Error> {
+        if monotonic_us() > self.until_us || call.budget.is_over() {
             return Err(error);
         }
+        let worker = &call.client.worker;
         worker.borrow_mut().note_outdated();
         sleep_ms(worker, PAUSE_MS).await;
-        call.check_wanted()?;
+        call.check_wanted()
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_client::terminal::quoted;
 use ringfort_client::text;
 use ringfort_resp::Value;
+use ringfort_resp::slot::slot_of;
 
 use super::fragments::Fragments;
 use super::ledger::{Ledger, missing_from};
@@ -15,6 +16,7 @@ use super::parts::{self, Part, SIZE_SAMPLES};
 use super::quirks::{Conversions, Quirks};
 use super::rebuild::Rebuild;
 use super::scan::Scan;
+use super::series;
 use super::throttle::Throttle;
 use crate::deployment::{Batch, Deployment, SentBatch};
 use crate::error::Result;
@@ -94,6 +96,7 @@ impl Copier {
         let types = self.ask_each(database, &keys, &[b"TYPE"], &[])?;
         let (mut strings, mut others) = (Vec::new(), Vec::new());
         let mut inspected = Vec::new();
+        let mut time_series = Vec::new();
         for (key, type_name) in keys.into_iter().zip(&types) {
             match (type_name.bytes().unwrap_or_default(), &mut self.streams) {
                 (b"string", _) if !self.expects_strings => strings.push(key),
@@ -106,6 +109,7 @@ impl Copier {
                     streams.insert((database, key.clone()));
                     others.push(key);
                 }
+                (name, _) if name == series::TYPE_NAME.as_bytes() => time_series.push(key),
                 (name, _) if self.quirks.needs_parts(name) => inspected.push(key),
                 _ => others.push(key),
             }
@@ -115,13 +119,33 @@ impl Copier {
             true => inspected.extend(unread),
             false => others.extend(unread),
         }
-        self.expects_strings = keys_len >= 100 && others.is_empty() && inspected.is_empty();
+        self.expects_strings =
+            keys_len >= 100 && [&others, &inspected, &time_series].iter().all(|it| it.is_empty());
         self.write(database, writes)?;
         if !inspected.is_empty() {
             self.flush()?;
             self.copy_in_parts(database, &inspected)?;
         }
+        let destinations = self.copy_series(database, time_series)?;
+        // Only an import that follows tracks streams. A scan finds the destinations by itself.
+        if self.streams.is_some() {
+            if let Some(copied) = &mut self.copied {
+                copied.extend(destinations.iter().map(|key| (database, key.clone())));
+            }
+            self.copy_series(database, destinations)?;
+        }
         self.copy_by_size(database, others)
+    }
+
+    /// Returns the destinations of the rules of these time series.
+    fn copy_series(&mut self, database: u32, keys: Words) -> Result<Words> {
+        let (groups, large) = self.group_by_size(database, keys)?;
+        let mut destinations = Vec::new();
+        for keys in groups.iter().map(Vec::as_slice).chain(large.chunks(1)) {
+            self.flush()?;
+            destinations.extend(self.copy_in_parts(database, keys)?);
+        }
+        Ok(destinations)
     }
 
     /// Adds the keys that are short strings to `writes`, and returns the others.
@@ -145,8 +169,8 @@ impl Copier {
         Ok(others)
     }
 
-    /// Copies each key with DUMP if it is known to be small enough, and in parts otherwise.
-    fn copy_by_size(&mut self, database: u32, keys: Words) -> Result<()> {
+    /// Returns batches of the keys that are known to be small enough for DUMP, and the other keys.
+    fn group_by_size(&mut self, database: u32, keys: Words) -> Result<(Vec<Words>, Words)> {
         let sizes = self.ask_each(database, &keys, &[b"MEMORY", b"USAGE"], &SIZE_SAMPLES)?;
         let (mut groups, mut group_bytes, mut remaining) = (vec![Vec::new()], 0, Vec::new());
         for (key, size) in keys.into_iter().zip(&sizes) {
@@ -163,7 +187,14 @@ impl Copier {
             group_bytes += bytes;
             groups.last_mut().expect("not empty").push(key);
         }
-        for keys in groups.into_iter().filter(|keys| !keys.is_empty()) {
+        groups.retain(|keys| !keys.is_empty());
+        Ok((groups, remaining))
+    }
+
+    /// Copies each key with DUMP if it is small enough, and in parts otherwise.
+    fn copy_by_size(&mut self, database: u32, keys: Words) -> Result<()> {
+        let (groups, mut remaining) = self.group_by_size(database, keys)?;
+        for keys in groups {
             let payloads = parts::read_with_expiry(
                 &mut self.source,
                 self.quirks.expiry,
@@ -187,7 +218,7 @@ impl Copier {
             return Ok(());
         }
         self.flush()?;
-        self.copy_in_parts(database, &remaining)
+        self.copy_in_parts(database, &remaining).map(drop)
     }
 
     /// Sends the source one command for each key, with the key between `verb` and `arguments`.
@@ -221,19 +252,20 @@ impl Copier {
         let (batch, replies) = self.target.finish(sent)?;
         // The target may not read the source's payloads. Any other error occurs again in parts.
         let refused = replies.iter().enumerate().filter(|(_, reply)| reply.is_error());
-        self.copy_in_parts(
-            database,
-            &refused.map(|(at, _)| batch.key(at).to_vec()).collect::<Words>(),
-        )
+        let keys = Words::from_iter(refused.map(|(at, _)| batch.key(at).to_vec()));
+        self.copy_in_parts(database, &keys).map(drop)
     }
 
-    fn copy_in_parts(&mut self, database: u32, keys: &[Vec<u8>]) -> Result<()> {
+    /// Returns the destinations of the rules of any time series among `keys`.
+    fn copy_in_parts(&mut self, database: u32, keys: &[Vec<u8>]) -> Result<Words> {
+        let mut destinations = Vec::new();
         let mut rebuild = Rebuild::new(self.target_database(database), keys);
         parts::read(&mut self.source, &self.quirks, database, keys, &mut |parts| {
             for (at, part) in &parts {
                 match part {
                     Part::Begin(_) => self.ledger.forget(database, &keys[*at]),
                     Part::End(expire_at) => self.ledger.record(database, &keys[*at], *expire_at),
+                    Part::Destination(name) => destinations.push((*at, name.clone())),
                     Part::UnreadableIds if !self.has_warned_of_ids => {
                         self.has_warned_of_ids = true;
                         note(format!(
@@ -249,7 +281,17 @@ impl Copier {
             self.fragments.record(database, rebuild.incomplete_during(&parts))?;
             rebuild.write(&mut self.target, &mut self.throttle, &parts)
         })?;
-        let failures = rebuild.finish(&mut self.target)?;
+        let mut failures = rebuild.finish(&mut self.target)?;
+        for (at, name) in &destinations {
+            if !self.target.members().is_empty() && slot_of(name) != slot_of(&keys[*at]) {
+                let reason = format!(
+                    "only its samples are copied, because in a cluster, its rule to {} needs the \
+                     same hash slot",
+                    quoted(name)
+                );
+                failures.entry(*at).or_insert(reason);
+            }
+        }
         self.fragments.record(database, std::iter::empty())?;
         for (at, reason) in failures {
             let key = &keys[at];
@@ -257,7 +299,7 @@ impl Copier {
             self.failed.insert((database, key.clone()));
             self.ledger.forget(database, key);
         }
-        Ok(())
+        Ok(destinations.into_iter().map(|(_, name)| name).collect())
     }
 
     /// Calls `visit` with the keys of the target that the source lacks, and their database there.

@@ -6,6 +6,7 @@
 
 use ringfort_client::{Info, attribute};
 use ringfort_commands::table::lookup::lookup_full;
+use ringfort_commands::table::spec::Acl;
 use ringfort_commands::table::{Flags, ProcessRole};
 
 use super::silent_writes::GROUP_COMMANDS;
@@ -32,6 +33,8 @@ impl EventClass {
             "getdel" | "getex" | "delex" | "delifeq" | "rename_from" | "copy_to" | "move_from" => {
                 return Some(EventClass::Generic);
             }
+            "ts.incrby" | "ts.decrby" => return Some(EventClass::Generic),
+            "ts.createrule:src" | "ts.deleterule:src" => return Some(EventClass::Module),
             "sort" | "sortstore" => return Some(EventClass::List),
             "zincr" | "zrembyscore" | "zrembyrank" | "zrembylex" => {
                 return Some(EventClass::SortedSet);
@@ -50,7 +53,7 @@ impl EventClass {
             // These never have events, and are counted separately.
             "stream" if GROUP_COMMANDS.contains(&spec.name) => None,
             "stream" => Some(EventClass::Stream),
-            _ => spec.name.starts_with("json.").then_some(EventClass::Module),
+            _ => spec.acl.intersects(Acl::JSON | Acl::TIMESERIES).then_some(EventClass::Module),
         }
     }
 }
@@ -98,7 +101,7 @@ fn every_write_of_a_data_type_has_a_class() {
         ("hset hexpire", Some(EventClass::Hash)),
         ("zpopmin zremrangebyscore geoadd zincr", Some(EventClass::SortedSet)),
         ("xadd xgroup|create", Some(EventClass::Stream)),
-        ("json.set JSON.CLEAR", Some(EventClass::Module)),
+        ("json.set JSON.CLEAR ts.madd", Some(EventClass::Module)),
         ("get lrange flushall xack expired", None),
     ] {
         for name in names.split(' ') {

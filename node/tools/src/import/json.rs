@@ -1,22 +1,17 @@
 //! Reads a JSON document as a DUMP payload, also from a server that has no such payload for it.
 
-use ringfort_core::propagation::recreate;
 use ringfort_resp::Value;
 use ringfort_store::extension::{self, Field, Fields};
-use ringfort_store::rdb::{dump, value};
-use ringfort_store::{Collection, LargeValue};
 
-use super::parts::{KeyReader, Part, Refusal};
+use super::parts::{KeyReader, MODULE_TYPE_BYTE, Part, Refusal, payload_of_extension};
 
 pub const TYPE_NAME: &str = "ReJSON-RL";
-
-/// The first byte of the payload of a module's value. Dragonfly has a type of its own for JSON.
-const MODULE_TYPE_BYTE: u8 = 7;
 
 /// The encoding whose only field is the document's text.
 const TEXT_ENCODING: u16 = 3;
 
 /// Prefers DUMP, because Redis prints the floats of an array with fewer digits than they have.
+/// Dragonfly has a payload type of its own for JSON.
 pub async fn read(reader: &KeyReader<'_>) -> Result<(), Refusal> {
     let payload = match reader.ask("DUMP", &[]).await {
         Ok(Value::Bulk(payload)) if payload.first() == Some(&MODULE_TYPE_BYTE) => payload,
@@ -33,8 +28,5 @@ pub async fn read(reader: &KeyReader<'_>) -> Result<(), Refusal> {
 fn payload_of(text: Vec<u8>) -> Result<Vec<u8>, Refusal> {
     let json = extension::type_named(TYPE_NAME).expect("the types are registered at startup");
     let document = (json.load)(TEXT_ENCODING, &mut Fields::new(vec![Field::Bytes(text)]))?;
-    let document = Collection::Large(LargeValue::Extension(document));
-    let mut body = vec![MODULE_TYPE_BYTE];
-    value::write(&mut body, &document.get(), recreate::FORMAT);
-    Ok(dump::sealed(body, recreate::FORMAT.version))
+    Ok(payload_of_extension(document))
 }

@@ -16,6 +16,7 @@ mod quirks;
 mod rebuild;
 mod run;
 mod scan;
+mod series;
 mod silent_writes;
 mod state;
 mod stream;

@@ -9,11 +9,15 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
 use ringfort_client::{error_text, text};
+use ringfort_core::propagation::recreate;
 use ringfort_net::clock;
 use ringfort_resp::{RemoteError, Value};
+use ringfort_store::extension::ExtensionValue;
+use ringfort_store::rdb::{dump, value};
+use ringfort_store::{Collection, LargeValue};
 
 use super::quirks::{self, Quirks};
-use super::{json, stream};
+use super::{json, series, stream};
 use crate::deployment::{Batch, Deployment};
 use crate::error::Result;
 use crate::replies::{Words, into_bytes, into_page, into_words};
@@ -32,6 +36,9 @@ pub const SIZE_SAMPLES: [&[u8]; 2] = [b"SAMPLES", b"1024"];
 /// Shorter strings are read without asking for their size first.
 const SHORT_BYTES: usize = 16 << 10;
 
+/// The first byte of the payload of a module's value.
+pub const MODULE_TYPE_BYTE: u8 = 7;
+
 pub enum Part {
     /// The start of a value, with the name of its type, or `none`. It is repeated if the type
     /// changes while the value is read.
@@ -48,6 +55,8 @@ pub enum Part {
     FieldExpiry { field: Vec<u8>, at: i64, is_exact: bool },
     /// The DUMP payload of a type that only a module can read.
     Payload(Vec<u8>),
+    /// A key that a rule of the time series writes to, not always with an event.
+    Destination(Vec<u8>),
     /// The stream has IDs of idempotent messages, which no command but DUMP can read.
     UnreadableIds,
     /// The end of a value, with its expiry time in Unix milliseconds.
@@ -65,9 +74,20 @@ impl Part {
                 words.iter().map(Vec::len).sum()
             }
             Part::FieldExpiry { field, .. } => field.len(),
-            Part::Begin(_) | Part::UnreadableIds | Part::End(_) | Part::Failed(_) => 0,
+            Part::Begin(_)
+            | Part::Destination(_)
+            | Part::UnreadableIds
+            | Part::End(_)
+            | Part::Failed(_) => 0,
         }
     }
+}
+
+pub fn payload_of_extension(extension: Box<dyn ExtensionValue>) -> Vec<u8> {
+    let collection = Collection::Large(LargeValue::Extension(extension));
+    let mut body = vec![MODULE_TYPE_BYTE];
+    value::write(&mut body, &collection.get(), recreate::FORMAT);
+    dump::sealed(body, recreate::FORMAT.version)
 }
 
 /// The command that reads a key's expiry time.
@@ -285,6 +305,7 @@ impl<'a> KeyReader<'a> {
             "hash" => self.scan("HSCAN").await?,
             "stream" => stream::read(self).await?,
             json::TYPE_NAME => json::read(self).await?,
+            series::TYPE_NAME => series::read(self).await?,
             _ => {
                 if let Value::Bulk(payload) = self.ask("DUMP", &[]).await? {
                     self.emit(Part::Payload(payload));
