@@ -24,6 +24,18 @@ pub struct ExtensionType {
     pub version: u16,
     /// Builds a value from the fields of this `version`, which are untrusted.
     pub load: fn(version: u16, fields: &mut Fields) -> Loaded,
+    /// Takes the place of `load` if the bulk of a value is in many short fields. Those would
+    /// otherwise all be in memory before the value is.
+    pub loader: Option<fn(version: u16) -> Box<dyn Loader>>,
+}
+
+/// Builds a value while its fields arrive.
+pub trait Loader: Send {
+    /// Takes those of the `fields` so far that it can use already.
+    fn take_some(&mut self, fields: &mut Fields) -> Result<(), LoadError>;
+
+    /// Takes the last `fields`.
+    fn finish(self: Box<Self>, fields: &mut Fields) -> Loaded;
 }
 
 /// The result of [`ExtensionType::load`].

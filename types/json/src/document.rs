@@ -26,7 +26,8 @@ const VERSION_TEXT: u16 = 3;
 const VERSION_CBOR: u16 = 4;
 
 /// The module type of RedisJSON. It saves version 3, and loads versions 2 to 4.
-pub static TYPE: ExtensionType = ExtensionType { name: "ReJSON-RL", version: VERSION_TEXT, load };
+pub static TYPE: ExtensionType =
+    ExtensionType { name: "ReJSON-RL", version: VERSION_TEXT, load, loader: None };
 
 /// The value of a JSON key. A duplicate shares its memory until either one is changed.
 #[derive(Debug)]

@@ -53,8 +53,13 @@ pub enum Added {
 
 impl Series {
     /// `descriptor` must have no links.
-    pub fn new(descriptor: Descriptor, options: Options, samples: Samples) -> Series {
+    pub fn new(descriptor: Descriptor, options: Options) -> Series {
+        let samples = Samples::default();
         Series { descriptor, options, samples, has_source: false, rules: Box::default() }
+    }
+
+    pub fn with_samples(self, samples: Samples) -> Series {
+        Series { samples, ..self }
     }
 
     pub fn description(&self) -> &Descriptor {

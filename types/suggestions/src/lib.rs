@@ -13,7 +13,7 @@ use ringfort_store::extension::{
     ExtensionType, ExtensionValue, Field, Fields, INVALID_FIELDS, Loaded, Saved, UNKNOWN_VERSION,
 };
 
-const TYPE: ExtensionType = ExtensionType { name: "trietype0", version: 1, load };
+const TYPE: ExtensionType = ExtensionType { name: "trietype0", version: 1, load, loader: None };
 
 pub const TYPES: &[&ExtensionType] = &[&TYPE];
 

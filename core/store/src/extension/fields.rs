@@ -14,10 +14,10 @@ use super::{Field, INVALID_FIELDS, LoadError};
 pub const PAGE_BYTES: usize = 8192 - COUNTS_BYTES;
 
 /// The fields that have not been taken yet, in order.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Fields(VecDeque<Loaded>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Loaded {
     Field(Field),
     Pages(Pages),
@@ -34,6 +34,10 @@ impl Fields {
 
     pub(crate) fn push_pages(&mut self, pages: Pages) {
         self.0.push_back(Loaded::Pages(pages));
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
     }
 
     /// Whether all fields have been taken.
@@ -77,7 +81,7 @@ impl Fields {
 }
 
 /// A string in pages of [`PAGE_BYTES`], except for the last.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Pages {
     /// A page of zeros is `None`.
     pages: VecDeque<Option<Vec<u8>>>,

@@ -9,7 +9,7 @@ use super::module::{self, item_opcode};
 use super::slices::Slices;
 use super::value::Format;
 use super::{length, string};
-use crate::extension::{self, ExtensionType, ExtensionValue, Field, Fields, Saved};
+use crate::extension::{self, ExtensionType, ExtensionValue, Field, Fields, Loader, Saved};
 use crate::{Collection, DropSome, LargeValue};
 
 pub(super) fn write(out: &mut Vec<u8>, value: &dyn ExtensionValue, format: Format) {
@@ -114,12 +114,16 @@ fn write_field(out: &mut Vec<u8>, field: &Field, compress: bool) {
     }
 }
 
+/// A [`Loader`] is first called when this many fields wait, and again when their number has doubled.
+const WAITING_FIELDS_MIN: usize = 128;
+
 pub(super) struct ExtensionDecoder {
     extension_type: &'static ExtensionType,
     version: u16,
     fields: Fields,
     /// The field that is arriving, if it is long.
     long: Option<Box<LongField>>,
+    loader: Option<Box<dyn Loader>>,
 }
 
 impl ExtensionDecoder {
@@ -129,7 +133,14 @@ impl ExtensionDecoder {
         let extension_type = extension::type_named(&module::type_name(module_type));
         let extension_type = extension_type.ok_or(DecodeError::ModuleValue { at, module_type })?;
         let version = module::type_version(module_type);
-        Ok(ExtensionDecoder { extension_type, version, fields: Fields::default(), long: None })
+        let loader = extension_type.loader.map(|begin| begin(version));
+        Ok(ExtensionDecoder {
+            extension_type,
+            version,
+            fields: Fields::default(),
+            long: None,
+            loader,
+        })
     }
 
     pub(super) fn resume(
@@ -137,9 +148,23 @@ impl ExtensionDecoder {
         start: usize,
         input: &mut Input,
     ) -> Result<Collection, DecodeError> {
-        while self.read_field(input)? {}
+        while self.read_field(input)? {
+            let waiting = self.fields.len();
+            if let Some(loader) = &mut self.loader
+                && waiting >= WAITING_FIELDS_MIN
+                && waiting.is_power_of_two()
+            {
+                loader
+                    .take_some(&mut self.fields)
+                    .map_err(|error| Input::malformed(start, error))?;
+            }
+        }
         let mut fields = std::mem::take(&mut self.fields);
-        match (self.extension_type.load)(self.version, &mut fields) {
+        let loaded = match self.loader.take() {
+            Some(loader) => loader.finish(&mut fields),
+            None => (self.extension_type.load)(self.version, &mut fields),
+        };
+        match loaded {
             Ok(value) if fields.is_empty() => Ok(Collection::Large(LargeValue::Extension(value))),
             outcome => {
                 Err(Input::malformed(start, outcome.err().unwrap_or(extension::INVALID_FIELDS)))

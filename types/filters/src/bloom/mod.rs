@@ -15,7 +15,7 @@ use self::layer::{ItemHash, Layer, Shape};
 use crate::{limits, paged};
 
 pub(crate) const TYPE: ExtensionType =
-    ExtensionType { name: "MBbloom--", version: 4, load: format::load };
+    ExtensionType { name: "MBbloom--", version: 4, load: format::load, loader: None };
 
 // The bits of `Bloom::options`. Only filters from early versions of RedisBloom lack the first two.
 

@@ -14,7 +14,8 @@ use ringfort_store::extension::{
 
 use crate::paged::Paged;
 
-pub(crate) const TYPE: ExtensionType = ExtensionType { name: "CMSk-TYPE", version: 0, load };
+pub(crate) const TYPE: ExtensionType =
+    ExtensionType { name: "CMSk-TYPE", version: 0, load, loader: None };
 
 #[derive(Clone, Debug)]
 struct Sketch {

@@ -17,7 +17,7 @@ use crate::limits;
 use crate::paged::{self, Paged};
 
 pub(crate) const TYPE: ExtensionType =
-    ExtensionType { name: "MBbloomCF", version: 4, load: format::load };
+    ExtensionType { name: "MBbloomCF", version: 4, load: format::load, loader: None };
 
 const TABLES_MAX: usize = u16::MAX as usize;
 

@@ -20,7 +20,7 @@ use ringfort_store::extension::{ExtensionType, ExtensionValue, Saved};
 use crate::{limits, paged};
 
 pub(crate) const TYPE: ExtensionType =
-    ExtensionType { name: "TDIS-TYPE", version: 0, load: format::load };
+    ExtensionType { name: "TDIS-TYPE", version: 0, load: format::load, loader: None };
 
 /// The highest compression whose [capacity](Digest::capacity) is within the limit of an array.
 const COMPRESSION_MAX: u64 = (limits::ARRAY_BYTES_MAX / size_of::<Centroid>() as u64 - 10) / 6;

@@ -21,7 +21,7 @@ use self::heap::{Heap, Item};
 use crate::paged::Paged;
 
 pub(crate) const TYPE: ExtensionType =
-    ExtensionType { name: "TopK-TYPE", version: 0, load: format::load };
+    ExtensionType { name: "TopK-TYPE", version: 0, load: format::load, loader: None };
 
 #[derive(Clone, Debug)]
 struct TopK {

@@ -14,7 +14,6 @@ use crate::buckets::Buckets;
 use crate::options::{DefaultRule, Defaults, Options};
 use crate::range::{Words, parse_aggregation};
 use crate::rule::Rule;
-use crate::samples::Samples;
 use crate::series::Series;
 use crate::text::parse_time;
 
@@ -75,7 +74,7 @@ fn store_new(keys: &mut Keys, key: &Key, options: Options, labels: &[Label]) {
         let command = explicit("TS.CREATE", key.bytes, &options, Some(descriptor.labels()));
         keys.propagate_verbatim(&command.args());
     }
-    keys.create_extension(key, Box::new(Series::new(descriptor, options, Samples::default())));
+    keys.create_extension(key, Box::new(Series::new(descriptor, options)));
 }
 
 /// Implements `TS.ALTER key [option …] [LABELS name value …]`.

@@ -10,7 +10,7 @@ mod tests;
 
 use ringfort_store::Descriptor;
 use ringfort_store::extension::{
-    ExtensionType, Field, Fields, INVALID_FIELDS, LoadError, Loaded, Saved, UNKNOWN_VERSION,
+    ExtensionType, Field, Fields, INVALID_FIELDS, LoadError, Loaded, Loader, Saved, UNKNOWN_VERSION,
 };
 
 use crate::options::{DuplicatePolicy, Options};
@@ -18,7 +18,12 @@ use crate::samples::{Order, Sample, Samples, Time};
 use crate::series::Series;
 
 /// The version that Redis Stack 7.4 and Redis 8.0 can read too.
-pub const TYPE: ExtensionType = ExtensionType { name: "TSDB-TYPE", version: WITH_IGNORE, load };
+pub const TYPE: ExtensionType = ExtensionType {
+    name: "TSDB-TYPE",
+    version: WITH_IGNORE,
+    load,
+    loader: Some(SeriesLoader::begin),
+};
 const TYPE_WITH_NAN: ExtensionType = ExtensionType { version: WITH_NAN, ..TYPE };
 
 // The versions, by what each has added.
@@ -33,6 +38,9 @@ const COMPRESSED: u64 = 2;
 
 /// The samples in each stored chunk. It is fixed, so that equal series have equal digests.
 const CHUNK_LEN: usize = 1024;
+
+/// The fields of a compressed chunk. A plain one has fewer.
+const CHUNK_FIELDS_MAX: usize = 11;
 
 const PLAIN_SAMPLE_BYTES: usize = 16;
 
@@ -109,6 +117,70 @@ fn save_plain(samples: &[Sample]) -> Vec<Field> {
 }
 
 fn load(version: u16, fields: &mut Fields) -> Loaded {
+    SeriesLoader::begin(version).finish(fields)
+}
+
+struct SeriesLoader {
+    version: u16,
+    /// `None` until the fields before the chunks have arrived.
+    series: Option<Series>,
+    samples: Samples,
+    chunks_left: u64,
+}
+
+impl SeriesLoader {
+    fn begin(version: u16) -> Box<dyn Loader> {
+        Box::new(SeriesLoader {
+            version,
+            series: None,
+            samples: Samples::default(),
+            chunks_left: 0,
+        })
+    }
+
+    fn take_header(&mut self, fields: &mut Fields) -> Result<(), LoadError> {
+        let series = load_header(self.version, fields)?;
+        self.chunks_left = fields.integer()?;
+        self.series = Some(series);
+        Ok(())
+    }
+
+    /// Takes chunks while at least `fields_min` fields are left.
+    fn take_chunks(&mut self, fields: &mut Fields, fields_min: usize) -> Result<(), LoadError> {
+        let Some(series) = &self.series else { return Ok(()) };
+        let load_chunk = if series.options.is_compressed { gorilla::load } else { load_plain };
+        while self.chunks_left > 0 && fields.len() >= fields_min {
+            load_chunk(fields, &mut self.samples)?;
+            self.chunks_left -= 1;
+        }
+        Ok(())
+    }
+}
+
+impl Loader for SeriesLoader {
+    fn take_some(&mut self, fields: &mut Fields) -> Result<(), LoadError> {
+        if self.series.is_none() {
+            // The header's length varies, so it may fail only because it is incomplete.
+            let mut rest = fields.clone();
+            if self.take_header(&mut rest).is_ok() {
+                *fields = rest;
+            }
+        }
+        self.take_chunks(fields, CHUNK_FIELDS_MAX)
+    }
+
+    fn finish(mut self: Box<Self>, fields: &mut Fields) -> Loaded {
+        if self.series.is_none() {
+            self.take_header(fields)?;
+        }
+        self.take_chunks(fields, 0)?;
+        let series = self.series.expect("the header has been taken");
+        Ok(Box::new(series.with_samples(self.samples)))
+    }
+}
+
+/// Returns the series without its samples.
+fn load_header(version: u16, fields: &mut Fields) -> Result<Series, LoadError> {
     if !(OLDEST..=WITH_NAN).contains(&version) {
         return Err(UNKNOWN_VERSION);
     }
@@ -127,15 +199,10 @@ fn load(version: u16, fields: &mut Fields) -> Loaded {
     for _ in 0..fields.integer()? {
         rules.push((fields.bytes()?.into(), rules::load(version, fields)?));
     }
-    let load_chunk = if options.is_compressed { gorilla::load } else { load_plain };
-    let mut samples = Samples::default();
-    for _ in 0..fields.integer()? {
-        load_chunk(fields, &mut samples)?;
-    }
     let labels = labels.iter().map(|(name, value)| (&name[..], &value[..]));
-    let mut series = Series::new(Descriptor::new(&key, &[], labels), options, samples);
+    let mut series = Series::new(Descriptor::new(&key, &[], labels), options);
     series.set_links(source.as_deref(), &rules);
-    Ok(Box::new(series))
+    Ok(series)
 }
 
 fn load_options(fields: &mut Fields) -> Result<Options, LoadError> {

@@ -25,7 +25,7 @@ fn comparable(fields: &[Field]) -> String {
 fn series(aggregator: u64, is_compressed: bool) -> Series {
     let options = Options { is_compressed, ..Options::STANDARD };
     let descriptor = Descriptor::new(b"key", &[], [(&b"room"[..], &b"hall"[..])]);
-    let mut series = Series::new(descriptor, options, Samples::default());
+    let mut series = Series::new(descriptor, options);
     let buckets = Buckets { duration_ms: 700, alignment: 3 };
     let rule = Rule::new(Aggregator::numbered(aggregator).unwrap(), buckets);
     series.set_links(None, &[(b"destination"[..].into(), rule)]);
@@ -47,6 +47,25 @@ fn add(series: &mut Series, samples: &[(u64, f64)]) -> String {
             .unwrap();
     }
     format!("{compactions:?}")
+}
+
+#[test]
+fn a_long_series_is_built_while_its_fields_arrive() {
+    for is_compressed in [true, false] {
+        let mut original = series(1, is_compressed);
+        add(&mut original, &vec![(7, 1.5); 20 * CHUNK_LEN]);
+        let mut loader = SeriesLoader::begin(TYPE.version);
+        let mut waiting = Vec::new();
+        for field in fields_of(&original) {
+            waiting.push(field);
+            let mut fields = Fields::new(waiting.clone());
+            loader.take_some(&mut fields).unwrap();
+            waiting.drain(..waiting.len() - fields.len());
+            assert!(waiting.len() < 40);
+        }
+        let loaded = loader.finish(&mut Fields::new(waiting)).unwrap();
+        assert_eq!(comparable(&fields_of(&*loaded)), comparable(&fields_of(&original)));
+    }
 }
 
 proptest! {

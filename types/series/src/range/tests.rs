@@ -11,7 +11,7 @@ use crate::samples::Samples;
 fn series(samples: impl IntoIterator<Item = (Time, f64)>) -> Series {
     let mut stored = Samples::default();
     samples.into_iter().for_each(|(time, value)| stored.append(Sample { time, value }));
-    Series::new(Descriptor::new(b"key", &[], []), Options::STANDARD, stored)
+    Series::new(Descriptor::new(b"key", &[], []), Options::STANDARD).with_samples(stored)
 }
 
 fn run(series: &Series, line: &str, order: Order) -> Result<Vec<(Time, Vec<f64>)>, Error> {
