@@ -70,7 +70,7 @@ pub struct Options {
 }
 
 impl Options {
-    pub(crate) const STANDARD: Options = Options {
+    pub const STANDARD: Options = Options {
         retention_ms: 0,
         duplicate_policy: Some(DuplicatePolicy::Block),
         ignored_ms: 0,

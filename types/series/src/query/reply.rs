@@ -21,7 +21,7 @@ impl Query {
         mut rows: Vec<&Row>,
         meter: Meter,
     ) -> CommandResult {
-        rows.sort_by_key(|row| row.key());
+        rows.sort_by_cached_key(|row| (prefix_of(row.key()), row.key()));
         rows.dedup_by_key(|row| row.key());
         match &self.kind {
             Kind::Keys => write_set(reply, rows.iter().map(|row| row.key())),
@@ -124,6 +124,12 @@ impl Query {
             }
         }
     }
+}
+
+/// Returns the start of a key. Comparing those needs no access to the keys, which are scattered in
+/// memory.
+fn prefix_of(key: &[u8]) -> [u8; 32] {
+    std::array::from_fn(|at| key.get(at).copied().unwrap_or(0))
 }
 
 fn value_of<'a>(descriptor: &'a Descriptor, label: &[u8]) -> Option<&'a [u8]> {

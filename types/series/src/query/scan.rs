@@ -77,6 +77,7 @@ impl<'a> Scan<'a> {
         let database = &keys.keyspace.databases[keys.database];
         let mut lookups = LOOKUPS_PER_STEP;
         let mut candidates = Vec::new();
+        let mut finished = NumberSet::default();
         for stripe in self.stripes.iter().take_while(|stripe| locked.contains(*stripe)) {
             lookups += 1;
             let from = std::mem::replace(&mut self.cursor, LabelCursor::START);
@@ -91,8 +92,9 @@ impl<'a> Scan<'a> {
                 self.cursor = cursor;
                 break;
             }
-            self.stripes = self.stripes.without(&NumberSet::of(stripe));
+            finished.insert(stripe);
         }
+        self.stripes = self.stripes.without(&finished);
         candidates.retain(|descriptor| self.query.filter.matches(descriptor));
         self.pending = candidates.into();
     }

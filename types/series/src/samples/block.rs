@@ -29,8 +29,11 @@ const SCALES: [f64; 16] =
 /// Stands for the index of a scale if the values are not decimals.
 const UNSCALED: u8 = u8::MAX;
 
-/// The number of samples, the time from the first to the last, the column of times since the first,
-/// the scale, and the column of values. The first time is the block's key in its series.
+/// Marks the first byte of a block whose times are evenly spaced. Those need no column.
+const IS_REGULAR: u8 = 0x80;
+
+/// The index of the last sample, the time from the first to the last, the scale, the column of values,
+/// and the column of times since the first. The first time is the block's key in its series.
 #[derive(Clone, Debug)]
 pub enum Block {
     Inline([u8; INLINE_BYTES]),
@@ -42,15 +45,21 @@ impl Block {
     pub fn of(samples: &[Sample]) -> Block {
         let mut numbers = [0; BLOCK_LEN];
         let numbers = &mut numbers[..samples.len()];
-        for (number, sample) in numbers.iter_mut().zip(samples) {
-            *number = (sample.time - samples[0].time) as i64;
-        }
+        let last_index = samples.len() - 1;
+        let span_ms = samples[last_index].time - samples[0].time;
+        let step_ms = span_ms / last_index.max(1) as Time;
+        let is_regular = samples.windows(2).all(|pair| pair[1].time - pair[0].time == step_ms);
         let mut bytes = Vec::with_capacity(8 * BLOCK_LEN);
-        bytes.push(samples.len() as u8);
-        write_number(&mut bytes, numbers[numbers.len() - 1]);
-        column::write(&mut bytes, numbers);
+        bytes.push(last_index as u8 | if is_regular { IS_REGULAR } else { 0 });
+        write_number(&mut bytes, span_ms as i64);
         bytes.push(scale(samples, numbers));
         column::write(&mut bytes, numbers);
+        if !is_regular {
+            for (number, sample) in numbers.iter_mut().zip(samples) {
+                *number = (sample.time - samples[0].time) as i64;
+            }
+            column::write(&mut bytes, numbers);
+        }
         if bytes.len() > INLINE_BYTES {
             return Block::Shared(Arc::from(&bytes[..]));
         }
@@ -60,7 +69,7 @@ impl Block {
     }
 
     pub fn len(&self) -> usize {
-        self.bytes()[0].into()
+        usize::from(self.bytes()[0] & !IS_REGULAR) + 1
     }
 
     pub fn last_time(&self, first_time: Time) -> Time {
@@ -70,20 +79,27 @@ impl Block {
     /// Appends the block's samples to `out`.
     pub fn decode(&self, first_time: Time, out: &mut Vec<Sample>) {
         let mut input = &self.bytes()[1..];
-        read_number(&mut input);
-        let mut times = [0; BLOCK_LEN];
-        column::read(&mut input, &mut times[..self.len()]);
+        let span_ms = read_number(&mut input) as Time;
         let scale = SCALES.get(usize::from(read_byte(&mut input)));
-        let mut values = [0; BLOCK_LEN];
-        column::read(&mut input, &mut values[..self.len()]);
-        let pairs = times[..self.len()].iter().zip(&values);
-        let sample = |time: i64, value| Sample { time: first_time + time as Time, value };
+        let mut numbers = [0; BLOCK_LEN];
+        let numbers = &mut numbers[..self.len()];
+        column::read(&mut input, numbers);
+        let step_ms = span_ms / (numbers.len() - 1).max(1) as Time;
+        let start = out.len();
+        let pairs = numbers.iter().enumerate();
+        let sample = |index, value| Sample { time: first_time + index as Time * step_ms, value };
         match scale {
-            Some(1.0) => out.extend(pairs.map(|(time, value)| sample(*time, *value as f64))),
+            Some(1.0) => out.extend(pairs.map(|(index, number)| sample(index, *number as f64))),
             Some(scale) => {
-                out.extend(pairs.map(|(time, value)| sample(*time, *value as f64 / scale)))
+                out.extend(pairs.map(|(index, number)| sample(index, *number as f64 / scale)))
             }
-            None => out.extend(pairs.map(|(time, value)| sample(*time, from_number(*value)))),
+            None => out.extend(pairs.map(|(index, number)| sample(index, from_number(*number)))),
+        }
+        if self.bytes()[0] & IS_REGULAR == 0 {
+            column::read(&mut input, numbers);
+            for (sample, offset_ms) in out[start..].iter_mut().zip(numbers) {
+                sample.time = first_time + *offset_ms as Time;
+            }
         }
     }
 
@@ -91,7 +107,7 @@ impl Block {
     pub fn memory_bytes(&self) -> usize {
         match self {
             Block::Inline(_) => 0,
-            Block::Shared(bytes) => (COUNTS_BYTES + bytes.len()).next_multiple_of(8),
+            Block::Shared(bytes) => ringfort_heap::rounded_size(COUNTS_BYTES + bytes.len()),
         }
     }
 
@@ -111,28 +127,40 @@ impl Block {
 
 /// Fills `numbers` with the values as integers, and returns the index of their scale.
 fn scale(samples: &[Sample], numbers: &mut [i64]) -> u8 {
-    let mut index = 0;
-    loop {
-        let misfit = samples.iter().zip(&mut *numbers).find_map(|(sample, number)| {
-            let Some(scaled) = scaled(sample.value, SCALES[index]) else { return Some(sample) };
-            *number = scaled;
-            None
-        });
-        let Some(misfit) = misfit else { return index as u8 };
-        let fits = |index: &usize| scaled(misfit.value, SCALES[*index]).is_some();
-        let Some(larger) = (index + 1..SCALES.len()).find(fits) else { break };
-        index = larger;
+    let mut first_index = 0;
+    let mut misfit = samples[0].value;
+    while let Some(index) =
+        (first_index..SCALES.len()).find(|index| scaled(misfit, SCALES[*index]).1 == 0)
+    {
+        // This loop has no branch, so that it is vectorized.
+        let mut errors = 0;
+        for (number, sample) in numbers.iter_mut().zip(samples) {
+            let (integer, error) = scaled(sample.value, SCALES[index]);
+            *number = integer;
+            errors |= error;
+        }
+        if errors == 0 {
+            return index as u8;
+        }
+        let mut values = samples.iter().map(|it| it.value);
+        misfit =
+            values.find(|value| scaled(*value, SCALES[index]).1 != 0).expect("there was an error");
+        first_index = index + 1;
     }
     numbers.iter_mut().zip(samples).for_each(|(number, sample)| *number = to_number(sample.value));
     UNSCALED
 }
 
-/// Returns `value` times `scale`, if dividing that integer gives the same bits again.
+/// Returns `value` times `scale` as an integer, and a number that is 0 if dividing that integer gives
+/// the same bits again.
 #[inline]
-fn scaled(value: f64, scale: f64) -> Option<i64> {
-    // This rounds without a library call. If it rounds wrongly, the comparison fails.
-    let number = (value * scale + 0.5f64.copysign(value)) as i64;
-    ((number as f64 / scale).to_bits() == value.to_bits()).then_some(number)
+fn scaled(value: f64, scale: f64) -> (i64, u64) {
+    /// Adding this rounds a number below 2^51, and leaves it in the low bits of the sum.
+    const ROUNDER: f64 = (3u64 << 51) as f64;
+    let sum = value * scale + ROUNDER;
+    let wrong_exponent = (sum.to_bits() ^ ROUNDER.to_bits()) >> (f64::MANTISSA_DIGITS - 1);
+    let wrong_bits = ((sum - ROUNDER) / scale).to_bits() ^ value.to_bits();
+    (sum.to_bits().wrapping_sub(ROUNDER.to_bits()) as i64, wrong_exponent | wrong_bits)
 }
 
 /// Moves the sign to the lowest bit, so that values of a similar size are close whatever their signs.

@@ -12,7 +12,7 @@
 //! The bytes never leave the process, so reading them needs no checks.
 
 use super::block::BLOCK_LEN;
-use crate::bits::{BitReader, BitWriter};
+use crate::bits::{BitReader, BitWriter, low_bits};
 
 const NUMBERS: u8 = 0;
 const STEPS: u8 = 1;
@@ -26,7 +26,9 @@ pub fn write(out: &mut Vec<u8>, numbers: &[i64]) {
         *step = later.wrapping_sub(*earlier);
     }
     let of_steps = Frame::of(steps);
-    let of_numbers = if of_steps.width == 0 { of_steps } else { Frame::of(numbers) };
+    // Numbers that only rise are at least as far apart as their steps.
+    let is_rising = of_steps.width == 0 || of_steps.base >= 0;
+    let of_numbers = if is_rising { of_steps } else { Frame::of(numbers) };
     let bits = steps.len() * of_steps.width.min(of_numbers.width) as usize;
     if bits > steps.len() && write_rare_steps(out, numbers[0], steps, bits) {
         return;
@@ -74,19 +76,20 @@ fn usual_step(steps: &[i64]) -> Option<i64> {
 pub fn read(input: &mut &[u8], numbers: &mut [i64]) {
     let layout = read_byte(input);
     if layout == NUMBERS {
-        return Frame::read(input, numbers);
+        return Frame::read(input, numbers, |number| number);
     }
     let mut number = read_number(input);
     numbers[0] = number;
-    let steps = &mut numbers[1..];
-    match layout {
-        STEPS => Frame::read(input, steps),
-        _ => read_rare_steps(input, steps),
+    let rest = &mut numbers[1..];
+    let mut advance = move |step| {
+        number = number.wrapping_add(step);
+        number
+    };
+    if layout == STEPS {
+        return Frame::read(input, rest, advance);
     }
-    for step in steps {
-        number = number.wrapping_add(*step);
-        *step = number;
-    }
+    read_rare_steps(input, rest);
+    rest.iter_mut().for_each(|step| *step = advance(*step));
 }
 
 fn read_rare_steps(input: &mut &[u8], steps: &mut [i64]) {
@@ -95,7 +98,7 @@ fn read_rare_steps(input: &mut &[u8], steps: &mut [i64]) {
     let mut marks = bytes.iter().rev().fold(0, |marks, byte| marks << 8 | u128::from(*byte));
     let mut rare = [0; BLOCK_LEN];
     let rare = &mut rare[..marks.count_ones() as usize];
-    Frame::read(input, rare);
+    Frame::read(input, rare, |step| step);
     for step in rare {
         steps[marks.trailing_zeros() as usize] = *step;
         marks &= marks - 1;
@@ -137,19 +140,45 @@ impl Frame {
         writer.finish();
     }
 
-    fn read(input: &mut &[u8], numbers: &mut [i64]) {
+    /// Fills `out` with what `convert` makes of each number.
+    #[inline]
+    fn read(input: &mut &[u8], out: &mut [i64], mut convert: impl FnMut(i64) -> i64) {
         let base = read_number(input);
         let width = u32::from(read_byte(input));
         if width == 0 {
-            return numbers.fill(base);
+            return out.fill_with(|| convert(base));
         }
-        let shift = read_byte(input);
-        let mut reader = BitReader::new(input);
-        for number in numbers {
-            *number = base.wrapping_add((reader.read(width) << shift) as i64);
-        }
-        *input = &input[reader.position().div_ceil(8)..];
+        let factor = 1i64 << read_byte(input);
+        let packed = input
+            .split_off(..(out.len() * width as usize).div_ceil(8))
+            .expect("the numbers follow");
+        let number =
+            |distance: u64| convert(base.wrapping_add((distance as i64).wrapping_mul(factor)));
+        unpack(packed, width, out, number);
     }
+}
+
+/// Reads numbers of `width` bits. This is most of the time of a range query.
+#[inline]
+fn unpack(packed: &[u8], width: u32, out: &mut [i64], mut convert: impl FnMut(u64) -> i64) {
+    /// The most bits that a word has, wherever in its first byte they begin.
+    const WORD_WIDTH_MAX: u32 = 57;
+    const PACKED_BYTES_MAX: usize = 8 * BLOCK_LEN;
+    if width > WORD_WIDTH_MAX {
+        let mut reader = BitReader::new(packed);
+        return out.fill_with(|| convert(reader.read(width)));
+    }
+    // With the padding and the remainder, the loop needs no bounds check.
+    let mut padded = [0; PACKED_BYTES_MAX + 8];
+    padded[..packed.len()].copy_from_slice(packed);
+    let mask = low_bits(width);
+    let mut position = 0;
+    out.fill_with(|| {
+        let word = padded[position / 8 % PACKED_BYTES_MAX..].first_chunk().expect("it is padded");
+        let bits = u64::from_le_bytes(*word) >> (position % 8);
+        position += width as usize;
+        convert(bits & mask)
+    });
 }
 
 /// Appends a number in seven bits per byte, with its sign in the lowest bit.
