@@ -11,6 +11,7 @@ use ringfort_store::extension::ExtensionValue;
 use ringfort_store::{Collection, EntryRef, Key, LargeValue, Type, Value, ValueMut};
 
 use super::keys::Keys;
+use super::notify::EventClasses;
 
 /// The directives of extension types, as one struct per type.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +61,7 @@ impl Keys<'_> {
             });
             let renamed = descriptor.with_links(&Vec::from_iter(links));
             self.edit_untouched(&key, |entry, _| entry.set_descriptor(renamed));
+            self.changed(&key, EventClasses::default(), "");
         }
     }
 
