@@ -1,8 +1,9 @@
-//! Tests of the commands of JSON documents, filters and sketches, without a server.
+//! Tests of the commands of JSON documents, filters, sketches and time series, without a server.
 
 mod filters;
 mod json;
 mod json_replication;
+mod series;
 mod suggestions;
 mod transcript;
 

@@ -3,8 +3,8 @@
 Usage: record.py PORT FAMILY COMMANDS SEED > recorded/FAMILY.txt
 
 It deletes the keys a, b and c of the server on this machine's PORT, and for search all keys. FAMILY
-is json, bf, cf, cms, topk, tdigest or search. Some JSON commands crash Redis 8.8.0, so run it in a
-loop that restarts it.
+is json, bf, cf, cms, topk, tdigest, ts or search. Some JSON commands crash Redis 8.8.0, so run it in
+a loop that restarts it.
 """
 
 import importlib

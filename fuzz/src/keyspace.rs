@@ -172,18 +172,18 @@ pub fn read_file(chunks: &[&[u8]]) -> (Vec<OwnedEntry>, bool) {
         reader.push(chunk);
         while let Ok(Some(item)) = reader.next() {
             if let RdbItem::Entry(entry) = item {
-                entries.push(entry_of(entry.value, None));
+                entries.push(entry_of(b"k", entry.value, None));
             }
         }
     }
     (entries, reader.finish().is_ok())
 }
 
-fn entry_of(value: StoredValue, expire_at: Option<i64>) -> OwnedEntry {
+fn entry_of(key: &[u8], value: StoredValue, expire_at: Option<i64>) -> OwnedEntry {
     match value {
-        StoredValue::String(bytes) => OwnedEntry::string(b"k", &bytes, expire_at, 0),
-        StoredValue::Integer(number) => OwnedEntry::integer(b"k", number, expire_at, 0),
-        StoredValue::Collection(value) => OwnedEntry::collection(b"k", value, expire_at, 0),
+        StoredValue::String(bytes) => OwnedEntry::string(key, &bytes, expire_at, 0),
+        StoredValue::Integer(number) => OwnedEntry::integer(key, number, expire_at, 0),
+        StoredValue::Collection(value) => OwnedEntry::collection(key, value, expire_at, 0),
     }
 }
 
@@ -195,7 +195,7 @@ pub fn check_round_trip(entry: EntryRef) {
         let payload = dump::dump(&entry, format);
         let loaded = dump::load(&payload, &decode_context())
             .unwrap_or_else(|error| panic!("{error:?} in {}", payload.escape_ascii()));
-        let again = entry_of(loaded.value, entry.expire_at());
+        let again = entry_of(entry.key(), loaded.value, entry.expire_at());
         assert_eq!(digest::of_value(Some(again.get())), expected, "{}", payload.escape_ascii());
     }
 }

@@ -32,6 +32,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     // These files are too large to mutate efficiently, but most of their values are not.
     let mut files = fixtures::read("node/tests/released/35cfc23", "valkey80.rdb");
     files.extend(fixtures::read("node/tests/released/modules", "redis14.rdb"));
+    files.extend(fixtures::read("node/tests/released/modules", "series.rdb"));
     for file in files {
         let (entries, _) = read_file(&[&file]);
         entries.iter().for_each(|entry| add(entry.get()));

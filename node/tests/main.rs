@@ -23,6 +23,7 @@ mod replication;
 mod scripts;
 mod search;
 mod sentinel;
+mod series;
 mod synchronous;
 mod tier;
 mod tls;

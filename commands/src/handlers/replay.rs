@@ -317,6 +317,23 @@ const FILTERS: &[&str] = &[
     "TDIGEST.QUANTILE $k 0.5",
 ];
 
+const SERIES: &[&str] = &[
+    "TS.CREATE $k",
+    "TS.CREATE $k RETENTION $o DUPLICATE_POLICY last IGNORE 3 3 LABELS $g $h",
+    "TS.ALTER $k DUPLICATE_POLICY sum LABELS $g $h",
+    "TS.ADD $k $o $f",
+    "TS.ADD $k $o $i ON_DUPLICATE max LABELS $g $h",
+    "TS.ADD $k * nan",
+    "TS.MADD $k $o $i $k $o $f $k $i $n",
+    "TS.INCRBY $k $i",
+    "TS.DECRBY $k $f TIMESTAMP $o",
+    "TS.DEL $k $o $o",
+    "TS.CREATERULE $k $k AGGREGATION twa $o $o",
+    "TS.CREATERULE $k $k AGGREGATION std.p 10",
+    "TS.DELETERULE $k $k",
+    "TS.GET $k LATEST",
+];
+
 /// Returns a command line for a randomized test: `template` with its placeholders, such as `$k` for
 /// a key, replaced by values derived from the random numbers `draws`.
 pub fn filled(template: &str, draws: &[u16]) -> String {
@@ -511,6 +528,11 @@ proptest! {
     #[test]
     fn replay_reproduces_sorted_sets(steps in prop::collection::vec(step(), 1..80)) {
         check(&[SORTED_SETS, PLACES, KEYS, DATABASES], &steps);
+    }
+
+    #[test]
+    fn replay_reproduces_time_series(steps in prop::collection::vec(step(), 1..150)) {
+        check(&[SERIES, SERIES, SERIES, SERIES, KEYS, DATABASES], &steps);
     }
 
     #[test]

@@ -84,13 +84,14 @@ mod tests {
         let by_prefix = ["cluster|", "ft.", "_ft.", "function|", "hotkeys|", "quorum|"];
         names.retain(|name| !by_prefix.iter().any(|prefix| name.starts_with(prefix)));
         names.sort_unstable();
-        let expected = "acl|deluser acl|load acl|log acl|save acl|setuser bgrewriteaof bgsave \
+        let expected = "_ts.shard acl|deluser acl|load acl|log acl|save acl|setuser bgrewriteaof bgsave \
             client|kill client|pause client|tracking client|unblock client|unpause clusterscan \
             commandlog|reset config|resetstat config|rewrite config|set dbsize debug failover \
             flushall flushdb keys latency|reset memory|doctor memory|malloc-stats memory|purge \
             memory|stats migrate monitor psubscribe punsubscribe randomkey replicaof save scan \
             script|debug script|flush script|kill shutdown slaveof slowlog|reset ssubscribe \
-            subscribe sunsubscribe swapdb unsubscribe";
+            subscribe sunsubscribe swapdb ts.mget ts.mrange ts.mrevrange ts.queryindex \
+            ts.querylabels unsubscribe";
         assert_eq!(names.join(" "), expected);
     }
 

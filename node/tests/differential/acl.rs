@@ -266,8 +266,8 @@ fn categories_and_key_permissions_of_every_command_match_redis() {
     assert!(calls.len() > 350);
     let [theirs, ours] = admin.0.each_mut().map(|it| it.run("ACL CAT").texts());
     // The peer has no modules.
-    let of_modules =
-        ["json", "bloom", "cuckoo", "cms", "topk", "tdigest", "search"].map(String::from);
+    let of_modules = ["json", "bloom", "cuckoo", "cms", "topk", "tdigest", "search", "timeseries"]
+        .map(String::from);
     assert_eq!(ours, [&theirs[..], &of_modules].concat());
     let categories = theirs.into_iter().map(|name| format!("~* &* +@{name}"));
     for rules in categories.chain(["+@all", "+@all %R~1", "+@all %W~1"].map(String::from)) {

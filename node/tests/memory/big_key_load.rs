@@ -61,8 +61,8 @@ fn save(node: &Node) {
 /// Regression: a node that holds one big key of any type restarts in about the memory it ran in.
 #[test]
 fn a_big_key_is_loaded_from_an_rdb_without_a_second_copy() {
-    // A t-digest does not grow with its elements.
-    for key in TYPES.iter().filter(|key| key.category != "tdigest") {
+    // These types do not grow with the size of their elements.
+    for key in TYPES.iter().filter(|key| !["tdigest", "timeseries"].contains(&key.category)) {
         check_restart(key, uncompressed(1), save);
     }
     for key in [STRING, HASH] {

@@ -44,8 +44,12 @@ fn every_type_is_compacted() {
     for (value_type, workers) in TYPES.iter().zip([1, 4].into_iter().cycle()) {
         let node = start(workers);
         let mut client = node.connect();
-        // The size of a t-digest depends only on its number of elements.
-        let len = if value_type.category == "tdigest" { 110 } else { 2 };
+        // A t-digest's size depends only on its number of elements, and a series has one label.
+        let len = match value_type.category {
+            "tdigest" => 110,
+            "timeseries" => 1,
+            _ => 2,
+        };
         value_type.fill(&mut client, &keys(), len, 1800 / len);
         thin_out(&mut client);
         assert_compacts(&node, value_type.add);

@@ -15,7 +15,7 @@ const MAXMEMORY: u64 = 16 * MB;
 const SNAPSHOT_BYTES: u64 = 8 * MB;
 
 /// A key of each type, with the command that adds an element `$` to it.
-const LARGE_VALUES: [(&str, &str); 12] = [
+const LARGE_VALUES: [(&str, &str); 13] = [
     ("string", "APPEND string $"),
     ("list", "RPUSH list $"),
     ("hash", "HSET hash $ 1"),
@@ -27,6 +27,7 @@ const LARGE_VALUES: [(&str, &str); 12] = [
     ("cuckoo", "CF.ADD cuckoo $"),
     ("sketch", "CMS.INCRBY sketch $ 1"),
     ("top", "TOPK.ADD top $"),
+    ("series", "TS.ADD series * 1 ON_DUPLICATE sum LABELS name $"),
     ("suggestions", "FT.SUGADD suggestions $ 1"),
 ];
 

@@ -31,7 +31,7 @@ pub const HASH: ValueType = growing("hash", "HSET KEY NUMBER ELEMENT", "HLEN KEY
 pub const JSON: ValueType = growing("json", "JSON.ARRAPPEND KEY $ QUOTED", "JSON.ARRLEN KEY $")
     .created_by("JSON.SET KEY $ []", 1.0);
 
-pub const TYPES: [ValueType; 14] = [
+pub const TYPES: [ValueType; 15] = [
     STRING,
     HASH,
     JSON,
@@ -50,6 +50,7 @@ pub const TYPES: [ValueType; 14] = [
         .created_by("TOPK.RESERVE KEY 3 SIZE 2 0.9", 16.0),
     growing("tdigest", "TDIGEST.ADD KEY NUMBER", "TDIGEST.MAX KEY")
         .created_by("TDIGEST.CREATE KEY COMPRESSION 1000", 1.0),
+    growing("timeseries", "TS.ADD KEY NUMBER 1 LABELS name QUOTED", "TS.GET KEY"),
 ];
 
 impl ValueType {

@@ -100,6 +100,11 @@ fn search_examples_work() {
 }
 
 #[test]
+fn time_series_examples_work() {
+    check("docs/time-series.md");
+}
+
+#[test]
 fn proxy_examples_work() {
     check("docs/proxy.md");
 }

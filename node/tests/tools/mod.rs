@@ -12,5 +12,5 @@ mod import_values;
 mod indexes;
 mod pod;
 mod status;
-mod support;
+pub mod support;
 mod uneven_clusters;

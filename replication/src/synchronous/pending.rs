@@ -104,10 +104,11 @@ mod tests {
     const KEYS: [&str; 3] = ["a", "b", "c"];
 
     /// Commands, and the keys that they may change.
-    const COMMANDS: [(&str, &[&str]); 8] = [
+    const COMMANDS: [(&str, &[&str]); 9] = [
         ("SET a 1", &["a"]),
         ("DEL b", &["b"]),
-        ("RENAME b c", &["b", "c"]),
+        ("SMOVE b c 1", &["b", "c"]),
+        ("TS.ADD a 1 1", &KEYS),
         ("MSET a 1 c 2", &["a", "c"]),
         ("FLUSHALL", &KEYS),
         ("NOSUCHCOMMAND a", &KEYS),

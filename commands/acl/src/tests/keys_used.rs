@@ -18,7 +18,7 @@ const CALLS: usize = 400;
 
 /// Test fixtures: each command group's name, with the commands that create a key of its type. `K`
 /// stands for the key's name.
-const FILLINGS: [(&str, &[&str]); 15] = [
+const FILLINGS: [(&str, &[&str]); 16] = [
     ("string", &["set K 1"]),
     ("bitmap", &["set K 1"]),
     ("list", &["rpush K 1 2"]),
@@ -34,6 +34,7 @@ const FILLINGS: [(&str, &[&str]); 15] = [
     ("cms", &["cms.initbydim K 1 1"]),
     ("topk", &["topk.reserve K 1"]),
     ("tdigest", &["tdigest.create K"]),
+    ("timeseries", &["ts.add K 1 1"]),
 ];
 
 struct Caller {
@@ -84,6 +85,7 @@ impl Caller {
                 }
                 ArgumentKind::Key => words.push(self.pick(&["a", "b", "c"])),
                 ArgumentKind::Pattern => words.push(self.pick(&["w*", "a", "#"])),
+                ArgumentKind::String if argument.token == Some("AGGREGATION") => words.push("sum"),
                 ArgumentKind::String => words.push(self.pick(&["1", "1", "2", "-", "+"])),
                 ArgumentKind::Double => words.push(self.pick(&["0", "0.5", "1", "2"])),
                 _ => words.push(self.pick(&["0", "1", "1", "2"])),
