@@ -29,8 +29,11 @@ impl<N: Node> Worker<N> {
     pub(crate) fn commit(&mut self) {
         self.serve_waiters();
         let propagated = &self.keyspace().propagated;
+        // A slot migration may have to read linked keys, which needs their locks.
         if !propagated.is_empty()
-            && (self.server().workers() > 1 || propagated.bytes_len() > UNLOGGED_BYTES_MAX)
+            && (self.server().workers() > 1
+                || propagated.bytes_len() > UNLOGGED_BYTES_MAX
+                || !propagated.links().is_empty())
         {
             self.publish_propagated();
         }

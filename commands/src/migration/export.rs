@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::propagation::commands::{FollowedLink, PropagatedCommands};
 use ringfort_core::propagation::recreate::{self, restore, select};
 use ringfort_resp::encode::write_command;
 use ringfort_resp::slot::Slot;
@@ -26,7 +26,7 @@ use ringfort_store::{EntryRef, Key, OwnedEntry, Value};
 
 use super::large_value::LargeValueExport;
 use super::target_reads::TargetReads;
-use crate::table::{Command, Flags, OtherDatabase};
+use crate::table::{Command, OtherDatabase};
 
 #[derive(Default)]
 pub struct SlotExporter {
@@ -243,8 +243,6 @@ impl SlotExporter {
             let Some((_, first)) = keys().next().filter(|(_, key)| self.has_slot(key.slot)) else {
                 continue;
             };
-            let linked = linked_keys(keyspace, database, &command);
-            let keys = || keys().chain(linked.iter().map(|key| (database, *key)));
             let (mut sent, mut missing, mut is_torn) = (false, false, false);
             for (database, key) in keys() {
                 is_torn |= !torn.is_empty() && torn.contains(&(database, key.bytes.into()));
@@ -257,6 +255,7 @@ impl SlotExporter {
             }
         }
         self.parsed = parsed;
+        self.tear_links(keyspace, propagated, &mut torn);
         for (database, key) in torn {
             let key = keyspace.hasher.key(&key);
             if !self.has_sent(database, &key) {
@@ -264,6 +263,33 @@ impl SlotExporter {
             }
             self.send_current_state(keyspace, database, &key);
             self.queue_of(key.slot).push_cold();
+        }
+    }
+
+    /// Adds both keys of a link to `torn` if the target cannot have followed it as this node has.
+    fn tear_links(
+        &self,
+        keyspace: &Keyspace,
+        propagated: &PropagatedCommands,
+        torn: &mut BTreeSet<(usize, Box<[u8]>)>,
+    ) {
+        loop {
+            let len_before = torn.len();
+            for FollowedLink { database, keys } in propagated.links() {
+                let hashed = keys.each_ref().map(|name| keyspace.hasher.key(name));
+                if !self.has_slot(hashed[0].slot) {
+                    continue;
+                }
+                let are_sent = hashed.map(|key| self.has_sent(*database, &key));
+                let both = keys.clone().map(|name| (*database, name));
+                if are_sent[0] != are_sent[1] || both.iter().any(|key| torn.contains(key)) {
+                    torn.extend(both);
+                }
+            }
+            // A key that has just become torn may have an earlier link.
+            if torn.len() == len_before {
+                return;
+            }
         }
     }
 
@@ -518,19 +544,4 @@ impl TargetQueue {
         write(last);
         self.bytes += last.len() - before;
     }
-}
-
-/// Returns the keys in the same slot that a logged command may have changed through links. A key
-/// that it has created is logged as a command of its own.
-fn linked_keys<'k>(keyspace: &'k Keyspace, database: usize, command: &Command) -> Vec<Key<'k>> {
-    let mut linked = Vec::new();
-    if command.spec.flags.contains(Flags::LINKED_KEYS) {
-        for key in command.keys().map(|name| keyspace.hasher.key(name)) {
-            let links = keyspace.databases[database].links(&key);
-            linked.extend(
-                links.map(|name| keyspace.hasher.key(name)).filter(|it| it.slot == key.slot),
-            );
-        }
-    }
-    linked
 }

@@ -30,6 +30,7 @@ fn event() -> impl Strategy<Value = Event> {
 fn check(templates: &[&[&str]], before: &[Step], events: &[Event], queues: usize) {
     let templates = templates.concat();
     let mut source = TestKeyspace::default();
+    source.keyspace.settings.is_clustered = true;
     let run = |source: &mut TestKeyspace, (template, draws, database, elapsed_ms): &Step| {
         let line = replay::filled(templates[template.index(templates.len())], draws);
         source.database = *database;
@@ -57,19 +58,27 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], queues: usize
             }
         }
     };
+    let follow = |source: &mut TestKeyspace, departure: &mut SlotExporter| {
+        let propagated = source.keyspace.propagated.take();
+        departure.follow(&source.keyspace, &propagated);
+    };
     for event in events {
         match event {
-            Event::Run(step) => {
+            Event::Run(step @ (.., elapsed_ms)) => {
                 run(&mut source, step);
-                let propagated = source.keyspace.propagated.take();
-                departure.follow(&source.keyspace, &propagated);
+                // A transaction or a single worker logs several commands at once.
+                if elapsed_ms % 2 == 0 {
+                    follow(&mut source, &mut departure);
+                }
             }
             Event::Move(entries, bytes) => {
+                follow(&mut source, &mut departure);
                 departure.sweep(&source.keyspace, *entries);
                 carry(&mut departure, source.now, *bytes, false);
             }
         }
     }
+    follow(&mut source, &mut departure);
     while !departure.is_swept() {
         departure.sweep(&source.keyspace, 100);
     }
@@ -82,6 +91,18 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], queues: usize
     assert_eq!(replay::groups(&source), replay::groups(&target));
     target.keyspace.databases.iter().for_each(|database| database.check_invariants());
 }
+
+const SERIES_IN_ONE_SLOT: &[&str] = &[
+    "TS.ADD {t}$db $o $i",
+    "TS.ADD {t}$db * $i",
+    "TS.MADD {t}$db $o $i {t}$db $o $i",
+    "TS.DEL {t}$db $o +",
+    "TS.CREATERULE {t}$db {t}$db AGGREGATION sum 10",
+    "TS.CREATERULE {t}$db {t}$db AGGREGATION max 20",
+    "TS.DELETERULE {t}$db {t}$db",
+    "RENAME {t}$db {t}$db",
+    "DEL {t}$db",
+];
 
 fn steps() -> impl Strategy<Value = (Vec<Step>, Vec<Event>)> {
     (prop::collection::vec(replay::step(), 0..40), prop::collection::vec(event(), 1..80))
@@ -114,6 +135,11 @@ proptest! {
     #[test]
     fn sets_migrate_unchanged((before, events) in steps()) {
         check(&[replay::SETS, replay::SETS], &before, &events, 1);
+    }
+
+    #[test]
+    fn time_series_migrate_with_their_rules((before, events) in steps()) {
+        check(&[SERIES_IN_ONE_SLOT], &before, &events, 1);
     }
 
     #[test]

@@ -44,6 +44,13 @@ impl Keys<'_> {
         linked.extend(links.filter(|link| self.may_link(&key, link)).map(Box::from));
     }
 
+    /// Records that a write, which must be propagated, has used the link from `key` to `name`.
+    pub fn note_link(&mut self, key: &[u8], name: &[u8]) {
+        if self.keyspace.settings.is_clustered {
+            self.keyspace.propagated.note_link(self.database, [key, name]);
+        }
+    }
+
     /// Has the values that the key `old` links to refer to it as `new`. Call it before renaming.
     pub fn rename_links(&mut self, old: &[u8], new: &[u8]) {
         let mut linked = LinkedKeys::new();
@@ -62,6 +69,7 @@ impl Keys<'_> {
             let renamed = descriptor.with_links(&Vec::from_iter(links));
             self.edit_untouched(&key, |entry, _| entry.set_descriptor(renamed));
             self.changed(&key, EventClasses::default(), "");
+            self.note_link(old, name);
         }
     }
 

@@ -65,6 +65,15 @@ pub struct PropagatedCommands {
     /// A stored string that `bytes` leaves out, with its offset there; see
     /// [`PropagatedCommands::set_by_reference`].
     reference: Option<(usize, Bytes)>,
+    links: Vec<FollowedLink>,
+}
+
+/// Two keys that a propagated command has used together, although it may name only one. A slot
+/// migration must send both or neither.
+#[derive(Debug)]
+pub struct FollowedLink {
+    pub database: usize,
+    pub keys: [Box<[u8]>; 2],
 }
 
 impl PropagatedCommands {
@@ -229,6 +238,9 @@ impl PropagatedCommands {
 
     /// Discards all but the first `count` of the buffered propagated commands.
     pub fn truncate(&mut self, count: usize) {
+        if count == 0 {
+            self.links.clear();
+        }
         self.copy_reference();
         self.ends.truncate(count);
         self.bytes.truncate(self.ends.last().map_or(0, |(.., end)| *end));
@@ -327,8 +339,19 @@ impl PropagatedCommands {
         std::mem::replace(self, empty)
     }
 
+    pub fn note_link(&mut self, database: usize, keys: [&[u8]; 2]) {
+        if self.enabled {
+            self.links.push(FollowedLink { database, keys: keys.map(Box::from) });
+        }
+    }
+
+    pub fn links(&self) -> &[FollowedLink] {
+        &self.links
+    }
+
     /// Appends the propagated commands of another buffer.
     pub fn append_all(&mut self, later: PropagatedCommands) {
+        self.links.extend(later.links);
         let first = self.ends.len();
         self.joined.extend(later.joined.iter().map(|it| first + it.start..first + it.end));
         let moved = |optional: &Optional| Optional { index: first + optional.index, ..*optional };
@@ -353,6 +376,7 @@ impl PropagatedCommands {
         self.ends.clear();
         self.joined.clear();
         self.optional.clear();
+        self.links.clear();
     }
 
     /// Frees the unused capacity of the buffer of propagated commands, which an earlier large

@@ -8,6 +8,7 @@ use ringfort_core::clients::watch::Presence;
 use ringfort_core::keyspace::keys::{Caller, presence};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_store::Key;
 
 use crate::node::{Node, SlotMap};
 use crate::worker::Worker;
@@ -151,6 +152,7 @@ impl<N: Node> Worker<N> {
         let mut here = false;
         let mut missing = None;
         let mut several = false;
+        let mut lacks_linked_key = false;
         for command in commands {
             if matches!(command.spec.handler, Handler::Session(SessionCommand::Select)) {
                 database = self.database_named(command.args.at(1)).unwrap_or(database);
@@ -170,10 +172,22 @@ impl<N: Node> Worker<N> {
                     Presence::Live => here = true,
                     Presence::Absent | Presence::Expired => missing = Some(key.slot),
                 }
+                lacks_linked_key |= command.spec.flags.contains(Flags::WRITE | Flags::LINKED_KEYS)
+                    && self.lacks_linked_key(database, &key, now);
             }
         }
         let redirected = missing.and_then(|slot| map.redirection(slot, here, several, caller));
-        redirected.map_or(Ok(()), Err)
+        redirected.or(lacks_linked_key.then_some(Error::TRY_AGAIN)).map_or(Ok(()), Err)
+    }
+
+    /// Whether `key` links to a key of its slot that may be on the other node of a migration.
+    fn lacks_linked_key(&self, database: usize, key: &Key, now: i64) -> bool {
+        let keyspace = self.keyspace();
+        let database = &keyspace.databases[database];
+        let mut linked = database.links(key).map(|name| keyspace.hasher.key(name));
+        linked.any(|other| {
+            other.slot == key.slot && presence(database, &other, now) == Presence::Absent
+        })
     }
 
     /// Checks that all sharded pub/sub `channels` are in one slot that this node or its primary

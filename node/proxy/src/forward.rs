@@ -244,7 +244,9 @@ impl Proxy {
         for position in command.key_positions() {
             let place = self.places.place_of(command.args.at(position));
             let (one, known) = first.unwrap_or((position, place));
-            let Some(place) = self.join(known, place) else {
+            // A later move must not separate the two ends of a rule.
+            let may_join = || known == place || command.spec.name != "ts.createrule";
+            let Some(place) = self.join(known, place).filter(|_| may_join()) else {
                 return KeySpread::Several(one, position);
             };
             first = Some((one, place));

@@ -4,8 +4,10 @@ use std::ops::RangeInclusive;
 
 use ringfort_cluster::balance::parse_weight;
 use ringfort_commands::table::NodeCommand;
+use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
+use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_routing::groups::{Group, Machine, MoveError};
 use ringfort_server::tasks::on_worker;
@@ -17,6 +19,7 @@ pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Resul
     let moves_keys = matches!(which, NodeCommand::ProxyMove | NodeCommand::ProxyRebalance);
     if moves_keys && client.worker.borrow().shared.connection_name.is_some() {
         check_databases(client).await?;
+        check_default_rules(client).await?;
     }
     let args = args.clone();
     let done = on_worker(&client.worker, 0, move |proxy| {
@@ -98,6 +101,27 @@ fn group(text: &[u8]) -> Result<Group, Error> {
 fn slots(args: &Args) -> Result<RangeInclusive<u16>, Error> {
     let slot = |at| u16::try_from(number::int32(args.at(at))?).map_err(|_| Error::OUT_OF_RANGE);
     Ok(slot(2)?..=slot(3)?)
+}
+
+/// Fails if `ts-compaction-policy` has created a series in another slot than that of its source. A
+/// move would strand it, or delete it as a stale key.
+async fn check_default_rules(client: &Client) -> Result<(), Error> {
+    const AGGREGATIONS: &[u8] =
+        b"aggregation=(AVG,TWA,SUM,MIN,MAX,RANGE,FIRST,LAST,COUNT,COUNTNAN,\
+        COUNTALL,STD.P,STD.S,VAR.P,VAR.S)";
+    let question = [b"TS.QUERYINDEX", AGGREGATIONS, b"time_bucket!="];
+    // A backend without time series answers with an error.
+    for keys in ask_each(client, &primaries(client)?, &question).await.into_iter().flatten() {
+        let lacks_tag = |key: &&[u8]| slot_of(key) != slot_of(&[key, &b"_"[..]].concat());
+        if let Some(key) = keys.members().iter().filter_map(Value::bytes).find(lacks_tag) {
+            return Err(Error::text(format!(
+                "ERR the time series '{}' is from ts-compaction-policy and has no hash tag, so a move \
+                 could separate it from its source",
+                key.escape_ascii()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a group has keys outside database 0, which a move would leave behind.

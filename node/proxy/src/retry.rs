@@ -5,7 +5,8 @@
 //!   and an asynchronous node has taken over its keys (see `blocked`).
 //! - All attempts together take no longer than `backend timeout`.
 
-use ringfort_commands::table::{Handler, NodeCommand, OwnedCommand};
+use ringfort_commands::table::spec::Acl;
+use ringfort_commands::table::{Flags, Handler, NodeCommand, OwnedCommand};
 use ringfort_resp::error::Error;
 use ringfort_resp::remote_error::{RemoteError, has_refusal_message};
 use ringfort_routing::cluster_slots::redirection;
@@ -22,6 +23,9 @@ pub const PAUSE_US: u64 = 10_000;
 
 /// The end of the error for a write that a node has received but not answered.
 pub const UNKNOWN_OUTCOME: &str = "the command may or may not have run";
+
+const RULES_WHILE_MOVING: &str = "ERR a time series cannot be written while its slot is moving. Try \
+                                  again when PROXY SLOTS shows that the move has ended";
 
 const PATTERNS_WHILE_MOVING: &str = "ERR SORT cannot use patterns while its slot is moving. Try \
                                      again when PROXY SLOTS shows that the move has ended";
@@ -319,6 +323,13 @@ impl Proxy {
                     let reason = PATTERNS_WHILE_MOVING.to_owned();
                     self.retry_later(PendingRetry { reason, ..again });
                 }
+                // The same holds for the destinations of a time series' rules.
+                RouteDecision::Move(..) | RouteDecision::SourceOnly(..)
+                    if may_follow_rules(&again.command) =>
+                {
+                    let reason = RULES_WHILE_MOVING.to_owned();
+                    self.retry_later(PendingRetry { reason, ..again });
+                }
                 _ if safety == ScriptSafety::LacksSource => {
                     self.fail_waiting(&again.waiting, NO_SCRIPT)
                 }
@@ -447,6 +458,16 @@ fn is_script(commands: &[u8]) -> bool {
         is_script |= matches!(command.spec.handler, Handler::Script(_));
     });
     is_script
+}
+
+fn may_follow_rules(commands: &[u8]) -> bool {
+    let mut may_follow = false;
+    each_command(commands, |command| {
+        let spec = command.spec;
+        may_follow |= spec.acl.contains(Acl::TIMESERIES)
+            && spec.flags.contains(Flags::WRITE | Flags::LINKED_KEYS);
+    });
+    may_follow
 }
 
 fn has_pattern_keys(commands: &[u8]) -> bool {

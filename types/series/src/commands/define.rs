@@ -164,6 +164,7 @@ fn look_up_with_links(keys: &mut Keys, key: &Key) -> CommandResult {
 /// Adds a rule, drops the links of both ends that are not in effect, and propagates that.
 fn link(keys: &mut Keys, source: &Key, destination: &Key, rule: Rule) {
     let mut rules = links::rules(keys, source, found(keys, source));
+    rules.iter().for_each(|(name, _)| keys.note_link(source.bytes, name));
     rules.push((destination.bytes.into(), rule));
     keys.edit_extension_untouched(source, |series: &mut Series| series.set_links(None, &rules));
     keys.edit_extension_untouched(destination, |series: &mut Series| {
@@ -189,6 +190,7 @@ pub fn delete_rule(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut rules = links::rules(keys, &source, found(keys, &source));
     let at = rules.iter().position(|(name, _)| **name == *destination.bytes);
     rules.remove(at.ok_or(Error::state("ERR TSDB: compaction rule does not exist"))?);
+    rules.iter().for_each(|(name, _)| keys.note_link(source.bytes, name));
     keys.edit_extension_untouched(&source, |series: &mut Series| series.set_links(None, &rules));
     keys.edit_extension_untouched(&destination, |series: &mut Series| series.set_links(None, &[]));
     keys.changed(&source, EventClasses::MODULE, "ts.deleterule:src");

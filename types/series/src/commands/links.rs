@@ -99,5 +99,6 @@ pub(super) fn apply(keys: &mut Keys, key: &Key, compactions: Compactions) {
         keys.edit_extension_untouched(&destination, |series: &mut Series| series.apply(compaction));
         let class = if is_finished { EventClasses::MODULE } else { EventClasses::default() };
         keys.changed(&destination, class, "ts.add:dest");
+        keys.note_link(key.bytes, &name);
     }
 }
