@@ -56,6 +56,11 @@ pub fn flushes(target: &mut Deployment) -> Result<u64> {
     Ok(total)
 }
 
+/// Whether keys of different slots can be on different servers.
+pub fn is_sharded(target: &mut Deployment) -> Result<bool> {
+    Ok(!target.members().is_empty() || !backends(target)?.is_empty())
+}
+
 /// Returns the number of flushes of each backend, if the target is a Ringfort proxy. A backend's
 /// name changes if it restarts or fails over.
 pub fn backends(target: &mut Deployment) -> Result<BTreeMap<String, u64>> {

@@ -22,30 +22,33 @@ impl DescribedLinks {
             pairs.find(|pair| pair[0].bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
         };
         let source = field("sourceKey")?.bytes().map(Vec::from);
-        let rules = field("rules")?.members().iter().map(parse_rule).collect::<Option<_>>()?;
+        let mut rules: Vec<_> =
+            field("rules")?.members().iter().map(parse_rule).collect::<Option<_>>()?;
+        // Redis reverses their order when it loads a series.
+        rules.sort_by(|one, other| one.0.cmp(&other.0));
         Some(DescribedLinks { source, rules })
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.source.is_none() && self.rules.is_empty()
+    pub fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.source.as_deref().into_iter().chain(self.rules.iter().map(|(name, _)| &**name))
     }
 
-    pub fn destinations(&self) -> impl Iterator<Item = &[u8]> {
-        self.rules.iter().map(|(name, _)| &**name)
-    }
-
-    /// Does nothing to a series that has links. The open buckets are computed from its samples.
-    pub fn add_to(mut self, value: &mut dyn ExtensionValue) {
-        let Some(series) = value.downcast_mut::<Series>() else { return };
-        if series.source().is_some() || series.rules().next().is_some() {
-            return;
+    /// Replaces the links of a series, and returns whether that has changed them. The open bucket of
+    /// a rule that is new to it is computed from its samples.
+    pub fn apply_to(mut self, value: &mut dyn ExtensionValue) -> bool {
+        let Some(series) = value.downcast_mut::<Series>() else { return false };
+        if self.names().eq(series.description().links()) {
+            return false;
         }
-        if let Some(last) = series.samples().last() {
-            for (_, rule) in &mut self.rules {
+        for (name, rule) in &mut self.rules {
+            if let Some(own) = series.rule_to(name) {
+                *rule = *own;
+            } else if let Some(last) = series.samples().last() {
                 rule.reopen(&series.retained(), rule.buckets.of(last.time));
             }
         }
         series.set_links(self.source.as_deref(), &self.rules);
+        true
     }
 }
 

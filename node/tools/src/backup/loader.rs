@@ -8,6 +8,7 @@ use ringfort_client::error_text;
 use ringfort_client::terminal::{counted, quoted};
 use ringfort_core::propagation::recreate;
 use ringfort_replication::rdb::{Entry, RdbItem};
+use ringfort_resp::slot::slot_of;
 use ringfort_store::rdb::{dump, value};
 use ringfort_store::values::hash::HashView;
 use ringfort_store::{Type, Value};
@@ -38,6 +39,8 @@ pub struct LoadCounts {
     pub persistent: u64,
     expired: u64,
     of_proxies: u64,
+    /// The keys that link to a key in another slot, such as the destination of a rule.
+    pub linked_across_slots: u64,
     /// The keys that the target has refused, with their databases.
     pub refused: BTreeSet<(u32, Vec<u8>)>,
 }
@@ -106,6 +109,11 @@ impl Loader<'_> {
         if let Value::String(string) = value {
             string.with_bytes(|bytes| target::push_string(&mut self.batch, key, bytes, *expire_at));
             return self.send_if_full();
+        }
+        if let Value::Extension(extension) = value {
+            let mut links = extension.descriptor().into_iter().flat_map(|it| it.links());
+            self.counts.linked_across_slots +=
+                u64::from(links.any(|it| slot_of(it) != slot_of(key)));
         }
         let format = dump::format_of(&value, recreate::FORMAT);
         let type_byte = value::type_byte_of(&value, format);

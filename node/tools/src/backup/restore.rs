@@ -148,6 +148,13 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         let state = if arguments.merge { "may be missing or incomplete" } else { "left out" };
         return Err(Error::new(format!("the target refused {keys} ({state}), and has all others")));
     }
+    if counts.linked_across_slots > 0 && target::is_sharded(&mut target)? {
+        return Err(Error::new(format!(
+            "all samples are restored, but not the rules of {}, because on this target, the two \
+             time series of a rule need the same hash slot",
+            counted(counts.linked_across_slots, "key")
+        )));
+    }
     check_none_missing(refused + unreadable.len() as u64)
 }
 

@@ -126,26 +126,27 @@ impl Copier {
             self.flush()?;
             self.copy_in_parts(database, &inspected)?;
         }
-        let destinations = self.copy_series(database, time_series)?;
-        // Only an import that follows tracks streams. A scan finds the destinations by itself.
+        let mut linked = self.copy_series(database, time_series.clone())?;
+        // Only an import that follows tracks streams. A scan finds the linked keys by itself.
         if self.streams.is_some() {
+            time_series.iter().for_each(|key| _ = linked.remove(key));
             if let Some(copied) = &mut self.copied {
-                copied.extend(destinations.iter().map(|key| (database, key.clone())));
+                copied.extend(linked.iter().map(|key| (database, key.clone())));
             }
-            self.copy_series(database, destinations)?;
+            self.copy_series(database, linked.into_iter().collect())?;
         }
         self.copy_by_size(database, others)
     }
 
-    /// Returns the destinations of the rules of these time series.
-    fn copy_series(&mut self, database: u32, keys: Words) -> Result<Words> {
+    /// Returns the other ends of the rules of these time series.
+    fn copy_series(&mut self, database: u32, keys: Words) -> Result<BTreeSet<Vec<u8>>> {
         let (groups, large) = self.group_by_size(database, keys)?;
-        let mut destinations = Vec::new();
+        let mut linked = BTreeSet::new();
         for keys in groups.iter().map(Vec::as_slice).chain(large.chunks(1)) {
             self.flush()?;
-            destinations.extend(self.copy_in_parts(database, keys)?);
+            linked.extend(self.copy_in_parts(database, keys)?);
         }
-        Ok(destinations)
+        Ok(linked)
     }
 
     /// Adds the keys that are short strings to `writes`, and returns the others.
@@ -256,16 +257,16 @@ impl Copier {
         self.copy_in_parts(database, &keys).map(drop)
     }
 
-    /// Returns the destinations of the rules of any time series among `keys`.
+    /// Returns the other ends of the rules of any time series among `keys`.
     fn copy_in_parts(&mut self, database: u32, keys: &[Vec<u8>]) -> Result<Words> {
-        let mut destinations = Vec::new();
+        let mut linked = Vec::new();
         let mut rebuild = Rebuild::new(self.target_database(database), keys);
         parts::read(&mut self.source, &self.quirks, database, keys, &mut |parts| {
             for (at, part) in &parts {
                 match part {
                     Part::Begin(_) => self.ledger.forget(database, &keys[*at]),
                     Part::End(expire_at) => self.ledger.record(database, &keys[*at], *expire_at),
-                    Part::Destination(name) => destinations.push((*at, name.clone())),
+                    Part::Link(name) => linked.push((*at, name.clone())),
                     Part::UnreadableIds if !self.has_warned_of_ids => {
                         self.has_warned_of_ids = true;
                         note(format!(
@@ -282,10 +283,12 @@ impl Copier {
             rebuild.write(&mut self.target, &mut self.throttle, &parts)
         })?;
         let mut failures = rebuild.finish(&mut self.target)?;
-        for (at, name) in &destinations {
-            if !self.target.members().is_empty() && slot_of(name) != slot_of(&keys[*at]) {
+        let is_apart = |(at, name): &&(usize, Vec<u8>)| slot_of(name) != slot_of(&keys[*at]);
+        let apart = Vec::from_iter(linked.iter().filter(is_apart));
+        if !apart.is_empty() && target::is_sharded(&mut self.target)? {
+            for (at, name) in apart {
                 let reason = format!(
-                    "only its samples are copied, because in a cluster, its rule to {} needs the \
+                    "only its samples are copied, because on this target, its rule with {} needs the \
                      same hash slot",
                     quoted(name)
                 );
@@ -299,7 +302,7 @@ impl Copier {
             self.failed.insert((database, key.clone()));
             self.ledger.forget(database, key);
         }
-        Ok(destinations.into_iter().map(|(_, name)| name).collect())
+        Ok(linked.into_iter().map(|(_, name)| name).collect())
     }
 
     /// Calls `visit` with the keys of the target that the source lacks, and their database there.

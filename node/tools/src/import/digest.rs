@@ -86,7 +86,7 @@ impl Digest {
                 self.has_inexact_field_times |= !is_exact;
             }
             Part::Payload(payload) => self.unordered.push(payload_hash(&payload)),
-            Part::Destination(_) | Part::UnreadableIds => {}
+            Part::Link(_) | Part::UnreadableIds => {}
             Part::End(expire_at) => {
                 self.ordered = self.hasher.take().map(|it| it.digest());
                 self.expire_at = expire_at;

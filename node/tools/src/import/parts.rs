@@ -55,8 +55,8 @@ pub enum Part {
     FieldExpiry { field: Vec<u8>, at: i64, is_exact: bool },
     /// The DUMP payload of a type that only a module can read.
     Payload(Vec<u8>),
-    /// A key that a rule of the time series writes to, not always with an event.
-    Destination(Vec<u8>),
+    /// The other end of a rule of the time series, which can change with it without an event.
+    Link(Vec<u8>),
     /// The stream has IDs of idempotent messages, which no command but DUMP can read.
     UnreadableIds,
     /// The end of a value, with its expiry time in Unix milliseconds.
@@ -75,7 +75,7 @@ impl Part {
             }
             Part::FieldExpiry { field, .. } => field.len(),
             Part::Begin(_)
-            | Part::Destination(_)
+            | Part::Link(_)
             | Part::UnreadableIds
             | Part::End(_)
             | Part::Failed(_) => 0,

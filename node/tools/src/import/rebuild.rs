@@ -106,10 +106,8 @@ impl<'a> Rebuild<'a> {
     fn push(&mut self, writes: &mut Batch, key_index: usize, part: &Part) {
         let key = &self.keys[key_index][..];
         let state = &mut self.states[key_index];
-        let starts_value = !matches!(
-            part,
-            Part::Begin(_) | Part::Destination(_) | Part::Payload(_) | Part::Failed(_)
-        );
+        let starts_value =
+            !matches!(part, Part::Begin(_) | Part::Link(_) | Part::Payload(_) | Part::Failed(_));
         if starts_value && state.needs_unlink {
             writes.push(key, &[b"UNLINK", key]);
             *state = KeyState { needs_unlink: false, is_replaced: true, is_complete: false };
@@ -135,7 +133,7 @@ impl<'a> Rebuild<'a> {
             Part::End(Some(at)) => {
                 writes.push(key, &[b"PEXPIREAT", key, at.to_string().as_bytes()])
             }
-            Part::Destination(_) | Part::UnreadableIds | Part::End(None) => {}
+            Part::Link(_) | Part::UnreadableIds | Part::End(None) => {}
             Part::Failed(reason) => _ = self.failures.insert(key_index, reason.clone()),
         }
     }

@@ -15,17 +15,16 @@ pub async fn read(reader: &KeyReader<'_>) -> Result<(), Refusal> {
     let Value::Bulk(payload) = reader.ask("DUMP", &[]).await? else { return Ok(()) };
     let info = reader.ask("TS.INFO", &[]).await?;
     let links = DescribedLinks::parse(&info).ok_or("its rules cannot be read from TS.INFO")?;
-    if links.is_empty() {
-        reader.emit(Part::Payload(payload));
-        return Ok(());
-    }
-    let loaded = dump::load(&payload, &decode_context()).map(|it| it.value);
-    let Ok(StoredValue::Collection(Collection::Large(LargeValue::Extension(mut series)))) = loaded
-    else {
-        return Err("its rules cannot be added to the source's payload".into());
+    links.names().for_each(|name| reader.emit(Part::Link(name.to_vec())));
+    let with_links = match dump::load(&payload, &decode_context()).map(|it| it.value) {
+        Ok(StoredValue::Collection(Collection::Large(LargeValue::Extension(mut series)))) => {
+            let has_changed = links.apply_to(&mut *series);
+            has_changed.then(|| payload_of_extension(series))
+        }
+        // Another target than Ringfort may be able to read it.
+        _ if links.names().next().is_none() => None,
+        _ => return Err("its rules cannot be added to the source's payload".into()),
     };
-    links.destinations().for_each(|name| reader.emit(Part::Destination(name.to_vec())));
-    links.add_to(&mut *series);
-    reader.emit(Part::Payload(payload_of_extension(series)));
+    reader.emit(Part::Payload(with_links.unwrap_or(payload)));
     Ok(())
 }
