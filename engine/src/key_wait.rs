@@ -248,8 +248,11 @@ fn ended_reply<N: Node>(client: &ringfort_server::Client<Worker<N>>, blocked: &B
     match unblocked {
         Some(Unblock::Error) => client.error(Error::UNBLOCKED),
         Some(Unblock::RoleChanged) => client.error(Error::ROLE_CHANGED),
-        // As in Redis, all commands reply with a null array, even those that return a null string
-        // in a transaction.
+        _ if blocked.command.spec.waits_for == WaitsFor::Samples => {
+            client.reply(|reply| reply.array(0))
+        }
+        // As in Redis, all others reply with a null array, even those that return a null string in a
+        // transaction.
         Some(Unblock::Timeout) | None => client.reply(|reply| reply.null_array()),
     }
 }

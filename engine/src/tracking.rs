@@ -27,9 +27,9 @@ impl<N: Node> Worker<N> {
             return;
         }
         let caches = context.caller.caches;
-        if command.has_pattern_keys() && (caches || self.keyspace().tracking.is_broadcast(id)) {
+        if command.reads_unnamed_keys() && (caches || self.keyspace().tracking.is_broadcast(id)) {
             // A client files the reply under the command's own key, so an invalidation of a key
-            // that a pattern has named would not remove it.
+            // that a pattern or link names would not remove it.
             for name in command.keys() {
                 let key = self.keyspace().hasher.key(name);
                 self.keyspace_mut().tracking.forbid_caching(&key, id);

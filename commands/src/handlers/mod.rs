@@ -135,6 +135,14 @@ impl Command<'_> {
         linked
     }
 
+    /// Returns whether the reply of a read can depend on keys that it does not name.
+    pub fn reads_unnamed_keys(&self) -> bool {
+        let follows_links = || {
+            self.spec.name == "ts.info" || (2..self.args.len()).any(|at| self.args.is(at, "latest"))
+        };
+        self.has_pattern_keys() || self.spec.flags.contains(Flags::LINKED_KEYS) && follows_links()
+    }
+
     /// Returns whether the command can read keys that are not among its arguments, as SORT does
     /// through its patterns.
     #[inline]

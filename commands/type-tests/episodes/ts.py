@@ -27,15 +27,18 @@ def episode(session):
         return pick(("-", first, first)), pick(("+", last, last))
 
     def query(aggregators):
+        aggregator = pick(aggregators)
+        # With a filter, Redis's time-weighted average can lie outside the range of all values.
+        filter_chance = 0 if aggregator == "twa" else 0.2
         aggregation = (
             *maybe(0.3, "ALIGN", pick(("start", "end", 7))),
-            *("AGGREGATION", pick(aggregators), pick((7, 25, 60))),
+            *("AGGREGATION", aggregator, pick((7, 25, 60))),
             *maybe(0.2, "BUCKETTIMESTAMP", pick("-+~")),
         )
         return (
             *times(),
-            *maybe(0.1, "FILTER_BY_TS", *random.sample(range(90, clock + 10), 9)),
-            *maybe(0.2, "FILTER_BY_VALUE", -20, random.randrange(50)),
+            *maybe(filter_chance, "FILTER_BY_TS", *random.sample(range(90, clock + 10), 9)),
+            *maybe(filter_chance, "FILTER_BY_VALUE", -20, random.randrange(50)),
             *("COUNT", pick((1, 4, 9))),
             *maybe(0.8, *aggregation),
         )

@@ -103,7 +103,7 @@ impl Unmovable {
         } else {
             &mut self.large_bytes
         };
-        *total += bytes_with_table(entry);
+        *total += bytes_with_table(entry) + database.label_bytes(entry);
     }
 }
 

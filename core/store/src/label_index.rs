@@ -11,7 +11,7 @@ use ringfort_collections::sorted_chunks::SortedChunks;
 use crate::descriptor::{Descriptor, Label};
 use crate::field_expiries::KeyId;
 use crate::number_set::NumberSet;
-use crate::{Database, Hasher, Key};
+use crate::{Database, EntryRef, Hasher, Key};
 
 /// The hash of a label's name and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,6 +146,19 @@ impl Database {
         let has_links = self.label_index(key.slot.stripe()).is_some_and(|index| index.linking > 0);
         let descriptor = if has_links { self.descriptor(key) } else { None };
         descriptor.into_iter().flat_map(Descriptor::links)
+    }
+
+    /// Estimates the memory that the index has for an entry, also while its value is cold.
+    pub fn label_bytes(&self, entry: EntryRef) -> usize {
+        if entry.descriptor_state() == DescriptorState::None {
+            return 0;
+        }
+        self.descriptor(&self.hasher().key(entry.key())).map_or(0, |descriptor| {
+            // The chunks are about two thirds full.
+            let item_bytes = size_of::<(KeyId, Descriptor)>()
+                + descriptor.labels().count() * size_of::<(LabelHash, KeyId)>();
+            descriptor.memory_bytes() + item_bytes * 3 / 2
+        })
     }
 
     /// Returns the stripes that may have descriptors.

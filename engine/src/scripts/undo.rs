@@ -204,7 +204,13 @@ impl<N: Node> Worker<N> {
             let hashed = keyspace.hasher.key(&key);
             let keys = &mut keyspace.databases[saved.database];
             match saved.old {
-                Old::Entry(entry) => drop(keys.insert(&hashed, entry)),
+                Old::Entry(entry) => {
+                    // A cold value in place of another would count as its demotion, and keep its labels.
+                    if entry.get().is_cold() && keys.descriptor(&hashed).is_some() {
+                        drop(keys.remove(&hashed));
+                    }
+                    drop(keys.insert(&hashed, entry));
+                }
                 Old::Missing { .. } => drop(keys.remove(&hashed)),
             }
         }

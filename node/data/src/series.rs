@@ -26,9 +26,10 @@ use crate::worker::{Client, Worker};
 
 type LabelQuery<'a> = ringfort_queries::series::LabelQuery<'a, Worker>;
 
-/// How many series are copied before they are evaluated. Until then, they keep the blocks that
-/// writes have replaced.
+/// How many series are copied before they are evaluated, and how large they may be together. Until
+/// then, they keep the blocks that writes have replaced or that have left for the tier.
 const BATCH_LEN: usize = 2000;
+const BATCH_BYTES: usize = 4 << 20;
 
 const SEVERAL_SHARDS_INSIDE: Error =
     Error::new("ERR a transaction or script cannot find time series on several shards");
@@ -90,6 +91,7 @@ async fn collect(
     let mut scan = None;
     let mut stripes = all_stripes();
     let mut batch = Vec::new();
+    let mut batch_bytes = 0;
     let mut seen_labels = HashSet::new();
     let mut steps = Steps::begin();
     loop {
@@ -109,12 +111,14 @@ async fn collect(
         if !matches!(recipient, Recipient::Coordinator { wants_every_series: true, .. }) {
             parsed.drop_repeated(&mut found, &mut seen_labels);
         }
+        batch_bytes += found.iter().map(Found::memory_bytes).sum::<usize>();
         batch.append(&mut found);
         match scan.as_ref().and_then(Scan::next_stripes) {
             Some(next) => stripes = next,
             None => return query.evaluate(batch).await,
         }
-        if batch.len() >= BATCH_LEN {
+        if batch.len() >= BATCH_LEN || batch_bytes >= BATCH_BYTES {
+            batch_bytes = 0;
             query.evaluate(std::mem::take(&mut batch)).await?;
             next_iteration().await;
             query.call.check_wanted()?;

@@ -109,8 +109,8 @@ impl Proxy {
         let Some(id) = session.caller.tracker else { return };
         let reads = Self::only_reads(spec) || matches!(spec.handler, Handler::Script(_));
         // A client files the reply under the command's own key, so an invalidation of a key that a
-        // pattern has named would not remove it.
-        let is_untrackable = reads && command.has_pattern_keys();
+        // pattern or link names would not remove it.
+        let is_untrackable = reads && command.reads_unnamed_keys();
         for key in command.keys().map(|name| self.shared.hasher.key(name)) {
             if is_untrackable {
                 self.tracking.forbid_caching(&key, id);

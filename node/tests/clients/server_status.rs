@@ -13,7 +13,7 @@ fn node_and_proxy_report_their_zone_and_modules() {
         let mut client = server.connect();
         let modules = client.run("MODULE LIST");
         let names: Vec<_> = modules.members().iter().map(|it| it.field("name").text()).collect();
-        assert_eq!(names, ["ReJSON", "bf", "search"]);
+        assert_eq!(names, ["ReJSON", "bf", "search", "timeseries"]);
         assert_eq!(server.info("availability_zone"), "");
         assert!(!client.run("HELLO").to_string().contains("availability_zone"));
         config_set(server, "availability-zone", "eu-1a");

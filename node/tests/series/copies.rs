@@ -1,6 +1,6 @@
 //! Series and their rules in replicas, files, backups and imports.
 
-use super::{assert_sums_match, create_pairs, pipeline};
+use super::{assert_sums_match, create_pairs, pipeline, with_eager_tier, with_rule};
 use crate::common::append_only::{assert_survives_a_kill, rewrite, run_all, wait_for_info};
 use crate::common::check::{CheckDirectory, fixture};
 use crate::common::cluster::{OURS, cluster};
@@ -8,7 +8,7 @@ use crate::common::replication::{
     Server, assert_same_data, config_set, digest, follow, number, wait_for_link,
     wait_until_caught_up,
 };
-use crate::common::{Client, Node, Random, Start};
+use crate::common::{Client, Node, Random, Start, eventually};
 use crate::tools::support::{await_line, run, run_in, spawn_in};
 
 /// Appends, corrects and deletes samples of the pairs 0 to 9.
@@ -61,6 +61,26 @@ fn rules_that_write_during_snapshots_leave_a_replica_and_the_aof_equal() {
     assert_rules_continue(&primary);
 }
 
+/// Regression: a write that waited for a cold series gave up the locks of its linked keys.
+#[test]
+fn a_replica_and_the_aof_apply_rules_to_series_in_the_tier() {
+    let mut primary = with_eager_tier().option("--appendonly", "yes").node();
+    let replica = with_eager_tier().node();
+    follow(&replica, &primary);
+    let mut client = primary.connect();
+    create_pairs(&mut client, 0..10);
+    write(&mut client, 0..500);
+    assert_eq!(rewrite(&mut client), "ok");
+    for start in [500, 600, 700] {
+        wait_until_caught_up(&primary, &replica);
+        wait_for_info(&replica, "tier_keys", "20");
+        run_all(&mut client, &["MULTI", &format!("TS.ADD raw:0 {start} 1"), "SELECT 0", "EXEC"]);
+        write(&mut client, start..start + 100);
+    }
+    assert_same_data(&[&primary, &replica]);
+    assert_survives_a_kill(&mut primary);
+}
+
 /// RedisTimeSeries 1.12.2 wrote the file. Each series has the samples 0 to 999, with a quarter of
 /// their time as the value. `raw` has a rule for each aggregator, with buckets of 300 milliseconds.
 #[test]
@@ -105,6 +125,14 @@ fn an_import_follows_the_corrections_that_have_no_event() {
     let mut tool = spawn_in(&directory, &format!("{import} --follow"));
     await_line(&mut tool, "Following the source's changes");
     run_all(&mut client, &["TS.ADD raw:0 5 100", "TS.DEL raw:1 0 500"]);
+    pipeline(
+        &mut client,
+        with_rule("first", "renamed").into_iter().chain(with_rule("second", "deleted")),
+    );
+    eventually("the rules are copied", || {
+        (target.connect().run("DBSIZE").integer() == 24).then_some(())
+    });
+    run_all(&mut client, &["RENAME renamed new", "DEL deleted"]);
     tool.signal(libc::SIGINT);
     assert!(tool.wait().success(), "{}", tool.log());
     run(&format!("{import} --verify")).is(0, &["found no differences"]);
@@ -112,9 +140,13 @@ fn an_import_follows_the_corrections_that_have_no_event() {
 }
 
 #[test]
-fn an_import_names_the_rules_that_a_cluster_cannot_keep() {
+fn an_import_or_a_restore_fails_if_a_cluster_cannot_keep_a_rule() {
     let (source, target) = (OURS.node(), cluster(&[OURS; 2], &[]));
     create_pairs(&mut source.connect(), 0..1);
     run(&format!("import {} {}", source.address(), target[0].address()))
-        .is(1, &["its rule to \"sums:0\" needs the same hash slot"]);
+        .is(1, &["its rule with \"sums:0\" needs the same hash slot"]);
+    let directory = CheckDirectory::new();
+    run_in(&directory, &format!("backup {} monday", source.address())).is(0, &[]);
+    run_in(&directory, &format!("restore monday {} --merge", target[0].address()))
+        .is(1, &["not the rules of 2 keys"]);
 }

@@ -8,7 +8,8 @@ mod shards;
 use std::ops::Range;
 
 use crate::common::client::words;
-use crate::common::{Client, Reply};
+use crate::common::replication::Server;
+use crate::common::{Client, Reply, Start};
 
 /// Sends the `lines` in pipelines, and asserts that neither they nor their samples fail.
 fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) {
@@ -20,6 +21,13 @@ fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) {
             assert!(!reply.is_error() && !has_failed_sample, "{reply}");
         }
     }
+}
+
+/// Starts a node that moves every value to its tier at once.
+fn with_eager_tier() -> Start {
+    let start = Server::Ours(4).start().option("--tier-dir", env!("CARGO_TARGET_TMPDIR"));
+    let start = start.option("--tier-size", "256mb").option("--tier-eager", "yes");
+    start.option("--tier-min-value-size", "0")
 }
 
 /// Creates the series `raw`, and a rule that writes its sums of ten milliseconds to `sums`.

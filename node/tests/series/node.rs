@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use super::{assert_sums_match, create_pairs, pipeline};
+use super::{assert_sums_match, create_pairs, pipeline, with_eager_tier};
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::transcript;
 use crate::common::ledger::{counted_bytes, leave_room};
@@ -232,9 +232,7 @@ fn series_and_their_index_count_towards_maxmemory_and_are_freed() {
 
 #[test]
 fn rules_and_queries_work_on_series_in_the_tier() {
-    let start = Start::ringfort(4).option("--tier-dir", env!("CARGO_TARGET_TMPDIR"));
-    let start = start.option("--tier-size", "256mb").option("--tier-eager", "yes");
-    let node = start.option("--tier-min-value-size", "0").node();
+    let node = with_eager_tier().node();
     let mut client = node.connect();
     let wait_until_cold = || wait_for_info(&node, "tier_keys", "200");
     create_pairs(&mut client, 0..100);
@@ -251,4 +249,16 @@ fn rules_and_queries_work_on_series_in_the_tier() {
     wait_until_cold();
     run_all(&mut client, &["TS.ADD raw:0 35 1"]);
     assert_sums_match(&mut client, "raw:0", "renamed");
+}
+
+/// Regression: the labels of cold series did not count as memory that the tier cannot free.
+#[test]
+fn a_node_with_a_tier_refuses_writes_when_labels_fill_its_memory() {
+    let node = with_eager_tier().option("--maxmemory", "10mb").node();
+    let mut client = node.connect();
+    let label = "x".repeat(3000);
+    let mut replies =
+        (0..12_000).map(|it| client.run(&format!("TS.ADD {it} 1 1 LABELS a {label}")));
+    let refusal = replies.find(Reply::is_error).expect("a refusal");
+    assert!(refusal.error().starts_with("OOM"), "{refusal}");
 }

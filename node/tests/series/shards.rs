@@ -117,3 +117,35 @@ fn a_query_finds_each_series_of_a_slot_that_migrates_key_by_key() {
         }
     }
 }
+
+/// Regression: a bucket that ended while the two keys were on different nodes was lost.
+#[test]
+fn a_source_takes_no_sample_while_its_destination_is_on_the_other_node() {
+    let nodes = cluster(&[OURS; 2], &[]);
+    let (mut target, mut source) = (nodes[0].connect(), nodes[1].connect());
+    pipeline(&mut source, with_rule("{t}raw", "{t}sums"));
+    run_all(&mut target, &[&format!("CLUSTER SETSLOT {SLOT} IMPORTING {}", id(&nodes[1]))]);
+    run_all(&mut source, &[&format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", id(&nodes[0]))]);
+    let migrate = |key| format!("MIGRATE {} {} {key} 0 10000", nodes[0].ip(), nodes[0].port());
+    run_all(&mut source, &["TS.ADD {t}raw 1 1", &migrate("{t}sums")]);
+    assert!(source.run("TS.ADD {t}raw 11 1").error().starts_with("TRYAGAIN"));
+    run_all(&mut source, &[&migrate("{t}raw")]);
+    run_all(&mut target, &["ASKING", "TS.ADD {t}raw 11 1", "ASKING"]);
+    assert_eq!(target.run("TS.RANGE {t}sums - +").to_string(), "[[:0, +1]]");
+}
+
+/// Regression: a move deleted or stranded the destinations.
+#[test]
+fn a_proxy_does_not_let_a_move_separate_the_ends_of_a_rule() {
+    let backends =
+        [(); 2].map(|()| OURS.start().option("--ts-compaction-policy", "sum:10m:0").node());
+    let proxy = proxy_for_groups(&backends.each_ref(), &[]);
+    let mut client = proxy.connect();
+    pipeline(&mut client, (0..20).map(|it| format!("TS.CREATE key:{it}")));
+    for other in 1..20 {
+        let reply = client.run(&format!("TS.CREATERULE key:0 key:{other} AGGREGATION sum 10"));
+        assert!(reply.error().starts_with("CROSSSLOT"), "{reply}");
+    }
+    run_all(&mut client, &["TS.ADD untagged 1 1"]);
+    assert!(client.run("PROXY MOVE 0 511 1").error().contains("'untagged_SUM_10'"));
+}

@@ -193,7 +193,10 @@ pub fn note_command<C: Context>(
     let start = connection.unsent_output_bytes();
     if spec.flags.contains(Flags::WRITE) {
         gate(cx).widen(index, token, start, Scope::AnySlot);
-    } else if spec.only_key().is_some() && prepared.first_key > 0 {
+    } else if spec.only_key().is_some()
+        && prepared.first_key > 0
+        && !spec.flags.contains(Flags::LINKED_KEYS)
+    {
         gate(cx).widen(index, token, start, Scope::Slots).add(prepared.slot);
     } else {
         note_other_command(cx, connection, command);
@@ -210,7 +213,7 @@ fn note_other_command<C: Context>(cx: &mut C, connection: &Connection<C>, comman
     let reads = match command.spec.handler {
         // Hashing all keys is worth it only if some write is uncommitted.
         Handler::Keys(_)
-            if !command.has_pattern_keys()
+            if !command.reads_unnamed_keys()
                 && commit_offset(cx) < cx.history().log.written_end() =>
         {
             let dependency = gate(cx).widen(index, token, start, Scope::Slots);

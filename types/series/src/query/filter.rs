@@ -5,6 +5,9 @@ use ringfort_store::{Descriptor, Hasher, LabelHash};
 
 const INVALID: Error = Error::syntax("ERR TSDB: failed parsing labels");
 
+/// A step of a query tests all conditions on thousands of series.
+const CONDITIONS_MAX: usize = 256;
+
 /// Conditions that must all hold.
 #[derive(Debug, Default)]
 pub struct Filter(Vec<Condition>);
@@ -22,6 +25,9 @@ impl Filter {
     /// Parses conditions, one of which must require a value.
     pub fn parse<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Filter, Error> {
         let filter = Filter(words.map(Condition::parse).collect::<Option<_>>().ok_or(INVALID)?);
+        if filter.0.len() > CONDITIONS_MAX {
+            return Err(Error::syntax("ERR TSDB: a query can have at most 256 filters"));
+        }
         if filter.required_values().next().is_none() {
             return Err(Error::syntax("ERR TSDB: please provide at least one matcher"));
         }
@@ -35,7 +41,8 @@ impl Filter {
     /// Returns the conditions that the label index can look up.
     pub fn hashes(&self, hasher: &Hasher) -> Vec<Vec<LabelHash>> {
         let hashes = |(name, values): (&[u8], &[Box<[u8]>])| {
-            values.iter().map(|value| LabelHash::of(hasher, (name, value))).collect()
+            let distinct = values.chunk_by(|one, other| one == other);
+            distinct.map(|equal| LabelHash::of(hasher, (name, &equal[0]))).collect()
         };
         self.required_values().map(hashes).collect()
     }

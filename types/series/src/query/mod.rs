@@ -82,6 +82,11 @@ pub struct Row {
 }
 
 impl Found {
+    /// Returns the memory that it may keep alive, once its series has changed or left for the tier.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Found>() + self.series.as_ref().map_or(0, |it| it.samples().memory_bytes())
+    }
+
     pub fn key(&self) -> &[u8] {
         self.descriptor.key()
     }

@@ -40,9 +40,8 @@ impl Query {
     fn write_last_samples(&self, reply: &mut Reply, rows: &[&Row], meter: Meter) -> CommandResult {
         text::begin_entries(reply, rows.len());
         for Row { descriptor, table } in rows {
-            meter(Row::COST_NS)?;
             text::begin_entry(reply, descriptor.key(), 2);
-            self.write_labels(reply, descriptor.labels());
+            self.write_labels(reply, descriptor.labels(), meter)?;
             let sample =
                 table.rows().next().map(|(time, values)| Sample { time, value: values[0] });
             text::write_sample(reply, sample);
@@ -64,7 +63,7 @@ impl Query {
         text::begin_entries(reply, rows.len());
         for Row { descriptor, table } in rows {
             text::begin_entry(reply, descriptor.key(), if reply.is_resp3() { 3 } else { 2 });
-            self.write_labels(reply, descriptor.labels());
+            self.write_labels(reply, descriptor.labels(), meter)?;
             let aggregators = ranges.range.aggregators(0).iter();
             write_note(reply, "aggregators", aggregators.map(|it| it.name().as_bytes()));
             write_table(reply, table, meter)?;
@@ -101,7 +100,7 @@ impl Query {
                 &[label, &b"="[..], value].concat(),
                 if reply.is_resp3() { 4 } else { 2 },
             );
-            self.write_labels(reply, labels[..shown_len].iter().copied());
+            self.write_labels(reply, labels[..shown_len].iter().copied(), meter)?;
             write_note(reply, "reducers", [reducer_name].into_iter());
             write_note(reply, "sources", sources.into_iter());
             write_table(reply, &reduce(&members, *reducer, range, meter)?, meter)?;
@@ -109,7 +108,18 @@ impl Query {
         Ok(())
     }
 
-    fn write_labels<'a>(&self, reply: &mut Reply, labels: impl Iterator<Item = Label<'a>> + Clone) {
+    fn write_labels<'a>(
+        &self,
+        reply: &mut Reply,
+        labels: impl Iterator<Item = Label<'a>> + Clone,
+        meter: Meter,
+    ) -> CommandResult {
+        let bytes: usize = match &self.shown {
+            Shown::Nothing => 0,
+            Shown::All => labels.clone().map(|(name, value)| name.len() + value.len()).sum(),
+            Shown::Selected(names) => names.iter().map(|name| name.len()).sum(),
+        };
+        meter(Row::COST_NS + bytes)?;
         match &self.shown {
             Shown::Nothing => text::begin_entries(reply, 0),
             Shown::All => text::write_labels(reply, labels),
@@ -123,6 +133,7 @@ impl Query {
                 }
             }
         }
+        Ok(())
     }
 }
 
