@@ -219,6 +219,10 @@ impl<'n> Pair<'n> {
             }
             let mut words: Vec<&str> = name.split('|').collect();
             words.resize(arity.integer().unsigned_abs() as usize, "1");
+            // They would reply with each server's own time.
+            if ["ts.incrby", "ts.decrby"].contains(&&*name) {
+                words.extend(["TIMESTAMP", "1"]);
+            }
             let got = self.clients[0][0].call(&words);
             let is_refused =
                 got.is_error() && got.error().contains("not available through a proxy");
