@@ -37,7 +37,7 @@ pub(crate) fn visible<'k>(keys: &'k Keys, key: &Key) -> Option<&'k Series> {
     }
 }
 
-/// Returns the series that [`read`] or [`write`] has just found, for use together with other keys.
+/// Returns the series that [`read()`] or [`write()`] has just found, for use with other keys.
 fn found<'k>(keys: &'k Keys, key: &Key) -> &'k Series {
     visible(keys, key).expect("the series has been looked up")
 }
