@@ -24,8 +24,8 @@
 //! had timed out.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{Either, FutureExt, select};
@@ -64,6 +64,8 @@ struct Blocked {
     waiter: Waiter,
     /// Where the client's reply goes. `None` once a worker has taken it; see [`Blocked::claim`].
     reply_to: Mutex<Option<ReplyTo<Vec<u8>>>>,
+    /// Whether its timeout has passed, and it must reply with what there is.
+    is_due: AtomicBool,
     home: usize,
     command: OwnedCommand,
     handler: KeysHandler,
@@ -207,10 +209,10 @@ fn ms_until(deadline: i64) -> u64 {
 /// reply from `deadline` on. Never returns.
 async fn serve_when_due<N: Node>(client: Client<N>, blocked: Arc<Blocked>, deadline: Option<i64>) {
     let command = blocked.command.get();
-    let is_due = deadline.is_some();
     let mut pause_ms = deadline.map_or(RECHECK_MS, ms_until);
     loop {
         sleep_ms(&client.worker, std::mem::replace(&mut pause_ms, RECHECK_MS)).await;
+        blocked.is_due.store(deadline.is_some(), Relaxed);
         if command.spec.may_write() {
             client.wait_for_write_pause().await;
         }
@@ -218,8 +220,7 @@ async fn serve_when_due<N: Node>(client: Client<N>, blocked: Arc<Blocked>, deadl
         let stripes = worker.stripes_of(&command);
         // If a stripe is locked, the next check tries again.
         if let Some(mut worker) = worker.lock_keys(&stripes, || command.keys()) {
-            let unserved =
-                blocked.sources().find(|name| worker.serve(&blocked, name, is_due).is_err());
+            let unserved = blocked.sources().find(|name| worker.serve(&blocked, name).is_err());
             if let Some(name) = unserved {
                 worker.keyspace_mut().note_touched(blocked.context.database, name);
             }
@@ -276,6 +277,7 @@ impl<N: Node> Worker<N> {
         let blocked = Arc::new(Blocked {
             waiter: Waiter::new(waits.next.fetch_add(1, Relaxed), awaits_deletion),
             reply_to: Mutex::new(Some(reply_to)),
+            is_due: AtomicBool::new(false),
             home: self.server().id(),
             command,
             handler,
@@ -351,20 +353,15 @@ impl<N: Node> Worker<N> {
             }
             let blocked = lock(&self.shared().key_waits.blocked).get(&waiter).cloned();
             if let Some(blocked) = blocked {
-                self.serve(&blocked, name, false)?;
+                self.serve(&blocked, name)?;
             }
         }
         Ok(())
     }
 
-    /// Serves a blocked client if key `name` has data for it or it `is_due`, and no other worker
+    /// Serves a blocked client if key `name` has data for it or it is due, and no other worker
     /// was first. Fails with the stripes of its command if one of them is unavailable.
-    fn serve(
-        &mut self,
-        blocked: &Arc<Blocked>,
-        name: &[u8],
-        is_due: bool,
-    ) -> Result<(), NumberSet> {
+    fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
         let context = CommandContext { now: self.server().now().wall_ms, ..blocked.context };
         let command = blocked.command.get();
         let key: Key = self.keyspace().hasher.key(name);
@@ -376,7 +373,7 @@ impl<N: Node> Worker<N> {
         let mut keys = context.keys(self.keyspace_mut(), None);
         // An expired key cannot serve the client. Do not delete it, since no command has accessed
         // it.
-        let is_ready = is_due
+        let is_ready = blocked.is_due.load(Relaxed)
             || keys.presence(&key) != Presence::Expired
                 && (loaded.is_err() || command.is_ready(&mut keys, &key));
         if !is_ready {

@@ -244,6 +244,7 @@ fn rules_and_queries_work_on_series_in_the_tier() {
     assert_eq!(client.run("TS.QUERYINDEX kind=sums").members().len(), 100);
     let sums = client.run("TS.MRANGE - + LATEST FILTER kind=sums GROUPBY kind REDUCE sum");
     assert_eq!(sums.to_string(), r#"[["kind=sums", [], [[:0, +200], [:10, +100], [:20, +100]]]]"#);
+    assert_eq!(client.run("TS.READ raw:0 27 BLOCK 300 2").to_string(), "[[:27, +1]]");
     wait_until_cold();
     run_all(&mut client, &["RENAME sums:0 renamed"]);
     wait_until_cold();
