@@ -1,4 +1,4 @@
-# The manual describes these values in docs/helm.md, and their limits in docs/limits.md.
+# The manual describes the chart in docs/helm.md.
 
 # standalone, replicated or cluster.
 mode: replicated
