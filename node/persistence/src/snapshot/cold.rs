@@ -1,10 +1,10 @@
 //! Serializes the cold entries of a snapshot, without bringing their values back into the key
 //! space.
 //!
-//! The streamer first makes a **pass** over the tier's segments in the order of the file, and takes
-//! each record that an entry of the snapshot refers to. The other workers start their sweeps after
-//! that. The pass is only a shortcut: a cold entry that a sweep or a write still meets gets a read
-//! of its own.
+//! Reading each value on its own would be random I/O. So the streamer first **scans** the tier's
+//! segments in the order of the file, and takes each record that an entry of the snapshot refers to.
+//! The scan is only a shortcut: a cold entry that a sweep or a write still meets gets a read of its
+//! own.
 
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_engine::cold::{Read, ReadAhead, Reads};
@@ -17,20 +17,20 @@ use ringfort_tier::{Extent, RecordContent, Records, SegmentList};
 /// The sweep pauses while this many cold entries wait for their reads to start.
 const UNREAD_MAX: usize = 1024;
 
-/// The records that one step of the pass examines, as a multiple of its part's kilobytes.
+/// The records that one step of the scan examines, as a multiple of its part's kilobytes.
 const RECORDS_PER_KILOBYTE: usize = 8;
 
-/// The pass prefetches the entries of this many records at once.
+/// The scan prefetches the entries of this many records at once.
 const PREFETCHED_RECORDS: usize = 16;
 
 /// One worker's cold entries, until they have been serialized.
 pub(super) struct ColdEntries {
     reads: Reads,
     entries: ReadAhead<CapturedCold>,
-    pass: Option<Pass>,
+    scan: Option<SegmentScan>,
 }
 
-struct Pass {
+struct SegmentScan {
     segments: SegmentList,
     current: Option<Records>,
     /// The segment that is read while the current one is serialized.
@@ -38,21 +38,21 @@ struct Pass {
 }
 
 impl ColdEntries {
-    /// With `segments`, this worker makes the pass.
+    /// With `segments`, this worker makes the scan.
     pub(super) fn new(reads: Reads, segments: Option<SegmentList>) -> ColdEntries {
-        let pass = segments.map(|mut segments| {
+        let scan = segments.map(|mut segments| {
             let next = segments.next().map(|segment| reads.start(&segment));
-            Pass { segments, current: None, next }
+            SegmentScan { segments, current: None, next }
         });
-        ColdEntries { entries: ReadAhead::new(&reads), reads, pass }
+        ColdEntries { entries: ReadAhead::new(&reads), reads, scan }
     }
 
     pub(super) fn add(&mut self, entries: Vec<CapturedCold>) {
         entries.into_iter().for_each(|entry| enqueue(&mut self.entries, entry));
     }
 
-    pub(super) fn has_pass(&self) -> bool {
-        self.pass.is_some()
+    pub(super) fn is_scanning(&self) -> bool {
+        self.scan.is_some()
     }
 
     pub(super) fn is_backlogged(&self) -> bool {
@@ -60,7 +60,7 @@ impl ColdEntries {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.entries.first().is_none() && self.pass.is_none()
+        self.entries.first().is_none() && self.scan.is_none()
     }
 
     pub(super) fn unread_bytes(&self) -> usize {
@@ -69,8 +69,8 @@ impl ColdEntries {
 
     /// Returns a read after which there will be more to serialize.
     pub(super) fn awaited(&self) -> Option<Read> {
-        let of_pass = self.pass.as_ref().and_then(|pass| pass.next.as_ref());
-        of_pass.or(self.entries.first()).cloned()
+        let of_scan = self.scan.as_ref().and_then(|scan| scan.next.as_ref());
+        of_scan.or(self.entries.first()).cloned()
     }
 
     /// Serializes about `bytes_max` of the entries whose reads are done, and appends them to
@@ -89,16 +89,16 @@ impl ColdEntries {
         Ok(())
     }
 
-    /// Continues the pass for about `bytes_max`, and appends its entries to `parts`. Returns
+    /// Continues the scan for about `bytes_max`, and appends its entries to `parts`. Returns
     /// whether it has made progress. It locks stripes, so call it under a guard.
-    pub(super) fn continue_pass(
+    pub(super) fn continue_scan(
         &mut self,
         keyspace: &mut Keyspace,
         bytes_max: usize,
         parts: &mut Parts,
     ) -> bool {
-        let Some(pass) = &mut self.pass else { return false };
-        let Some(records) = &mut pass.current else { return self.take_next_segment() };
+        let Some(scan) = &mut self.scan else { return false };
+        let Some(records) = &mut scan.current else { return self.take_next_segment() };
         let context = keyspace.builder();
         for examined in 0..RECORDS_PER_KILOBYTE * (bytes_max >> 10) {
             if examined % PREFETCHED_RECORDS == 0 {
@@ -107,7 +107,7 @@ impl ColdEntries {
             }
             let Some((id, content)) = records.next_record() else {
                 self.reads.report_damage(records);
-                pass.current = None;
+                scan.current = None;
                 break;
             };
             let key = keyspace.hasher.key(content.key);
@@ -131,19 +131,19 @@ impl ColdEntries {
         true
     }
 
-    /// Moves the pass to its next segment, or ends it. Returns `false` if that is still being read.
+    /// Moves the scan to its next segment, or ends it. Returns `false` if that is still being read.
     fn take_next_segment(&mut self) -> bool {
-        let Some(pass) = &mut self.pass else { return false };
-        let Some(read) = &pass.next else {
-            self.pass = None;
+        let Some(scan) = &mut self.scan else { return false };
+        let Some(read) = &scan.next else {
+            self.scan = None;
             return true;
         };
         if !read.is_done() {
             return false;
         }
         // An unreadable sector fails the snapshot only if it belongs to a live record.
-        pass.current = read.records().ok();
-        pass.next = pass.segments.next().map(|segment| self.reads.start(&segment));
+        scan.current = read.records().ok();
+        scan.next = scan.segments.next().map(|segment| self.reads.start(&segment));
         true
     }
 }

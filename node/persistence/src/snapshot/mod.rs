@@ -3,11 +3,11 @@
 //! 1. **Wait.** Replicas that need a full sync are collected, and all of them get the same
 //!    snapshot.
 //! 2. **Snapshot point.** One worker, the *streamer*, briefly locks all stripes. Each worker starts
-//!    its part ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
+//!    its capture ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
 //!    FULLRESYNC. Clients are blocked only for this step, even during SAVE, which replies at the
 //!    end.
 //! 3. **Produce.** In each event loop iteration, after sending its replies, every worker serializes
-//!    a chunk of one database.
+//!    a chunk of one database (see `producer`).
 //! 4. **Merge.** The streamer adds the RDB framing to the chunks ([`Merger`]) and passes them to
 //!    the *sinks*: the workers of the replicas, which send them on their own sockets, and at most
 //!    one file. Chunks are passed by reference, so only the kernel copies them.
@@ -25,9 +25,11 @@
 //!
 //! `rdbcompression` applies to saves and AOF bases. A snapshot for replicas is not compressed.
 
+mod chunk_size;
 mod cold;
 mod point;
 mod producer;
+mod progress;
 mod reservation;
 pub mod save;
 pub mod sinks;
@@ -56,6 +58,7 @@ pub use save::{AtSnapshotPoint, save, save_at_shutdown, save_before_all, save_lo
 use crate::Context;
 use crate::file_sink::{FileResult, FileSink};
 use crate::snapshot::producer::Producer;
+use crate::snapshot::progress::Stage;
 use crate::snapshot::reservation::drop_cancelled_sinks;
 use crate::snapshot::sinks::{Sink, Streamer, sink_failed, sink_sent, update_merger};
 
@@ -105,7 +108,7 @@ impl<C> WorkerSnapshot<C> {
 
     /// Returns whether this worker can serialize a chunk of the running snapshot now.
     pub fn has_work(&self) -> bool {
-        self.producer.as_ref().is_some_and(Producer::has_work)
+        self.producer.as_ref().is_some_and(|producer| producer.progress.may_produce())
     }
 
     /// Disables `rdb-key-save-delay` for a cancelled snapshot, whose remaining scan of the keys
@@ -119,7 +122,7 @@ impl<C> WorkerSnapshot<C> {
 }
 
 /// Streams the snapshot that began at `point` to the replicas and the file in `sinks`. Returns when
-/// every worker has delivered its part.
+/// every worker has sent its last chunk.
 pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec<Sink<C>>) {
     let answer = {
         let mut cx = cx.borrow_mut();
@@ -135,9 +138,10 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
         drop(point.indexes);
         let streamer = cx.id();
         let credit = CREDIT_BYTES / workers as i64;
-        let has_pass = cx.cold_segments().is_some_and(|mut segments| segments.next().is_some());
+        let has_segments = cx.cold_segments().is_some_and(|mut segments| segments.next().is_some());
+        let first_stage = if has_segments { Stage::SegmentScan } else { Stage::Sweep };
         cx.post_all(move |cx| {
-            let producer = Producer::new(cx, streamer, credit, has_pass);
+            let producer = Producer::new(cx, streamer, credit, first_stage);
             cx.persistence_mut().snapshot.producer = Some(producer);
         });
         // If every sink fails at once, the merger tells the workers to discard their output. They

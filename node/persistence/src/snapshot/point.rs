@@ -22,7 +22,7 @@ use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 use ringfort_store::rdb::{Format, NewerData, NewerVersions};
 
 use crate::Context;
-use crate::snapshot::producer::CHUNK_BYTES;
+use crate::snapshot::chunk_size::CHUNK_BYTES;
 use crate::snapshot::reservation::cancel;
 use crate::snapshot::timeline::{SnapshotPurpose, Timeline};
 

@@ -88,7 +88,7 @@ fn perform<C: Context>(cx: &mut C, action: MergerAction) {
         },
         MergerAction::Credit { worker: to, bytes } => cx.post(to, move |cx| {
             if let Some(producer) = &mut cx.persistence_mut().snapshot.producer {
-                producer.credit += bytes as i64;
+                producer.progress.add_credit(bytes);
             }
         }),
         MergerAction::Drop { sink, is_stalled } => match &mut sinks[sink] {
