@@ -81,7 +81,8 @@ impl Copier {
     }
 
     /// Copies `keys`, and deletes those that the source lacks. [`Copier::flush`] waits for the end.
-    pub fn copy(&mut self, database: u32, mut keys: Words) -> Result<()> {
+    /// Returns the other keys that the time series among them share a rule with.
+    pub fn copy(&mut self, database: u32, mut keys: Words) -> Result<Words> {
         self.throttle.spend(keys.len(), 0);
         if !self.failed.is_empty() {
             keys.iter().for_each(|key| _ = self.failed.remove(&(database, key.clone())));
@@ -89,7 +90,8 @@ impl Copier {
         if let Some(copied) = &mut self.copied {
             copied.extend(keys.iter().map(|key| (database, key.clone())));
         }
-        let (mut writes, keys_len) = (Batch::new(self.target_database(database)), keys.len());
+        let mut writes = Batch::new(self.target_database(database));
+        let keys_len = keys.len();
         if self.expects_strings {
             keys = self.read_short_strings(database, keys, &mut writes)?;
         }
@@ -127,15 +129,9 @@ impl Copier {
             self.copy_in_parts(database, &inspected)?;
         }
         let mut linked = self.copy_series(database, time_series.clone())?;
-        // Only an import that follows tracks streams. A scan finds the linked keys by itself.
-        if self.streams.is_some() {
-            time_series.iter().for_each(|key| _ = linked.remove(key));
-            if let Some(copied) = &mut self.copied {
-                copied.extend(linked.iter().map(|key| (database, key.clone())));
-            }
-            self.copy_series(database, linked.into_iter().collect())?;
-        }
-        self.copy_by_size(database, others)
+        time_series.iter().for_each(|key| _ = linked.remove(key));
+        self.copy_by_size(database, others)?;
+        Ok(linked.into_iter().collect())
     }
 
     /// Returns the other ends of the rules of these time series.

@@ -143,7 +143,11 @@ impl Follower {
     fn copy(&mut self, copier: &mut Copier, keys: Vec<Key>) -> Result<()> {
         self.copied += keys.len() as u64;
         for (database, keys) in by_database(keys) {
-            copier.copy(database, keys)?;
+            // A correction of a finished bucket changes a rule's destination without an event.
+            let linked = copier.copy(database, keys)?;
+            if !linked.is_empty() {
+                copier.copy(database, linked)?;
+            }
             copier.flush()?;
         }
         Ok(())
