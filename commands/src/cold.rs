@@ -22,8 +22,7 @@ pub struct ColdValue {
 ///
 /// For a script, these are the values of its declared keys.
 pub fn needed_by(keys: &mut Keys, command: &Command) -> Vec<ColdValue> {
-    let mut cold = values_of(keys, value_keys(command));
-    cold.extend(values_of(keys, command.linked_keys(keys)));
+    let mut cold = values_used_by(keys, command);
     if command.spec.flags.contains(Flags::IGNORES_VALUES | Flags::WRITE) {
         cold = documents_among(keys, command);
     }
@@ -34,6 +33,13 @@ pub fn needed_by(keys: &mut Keys, command: &Command) -> Vec<ColdValue> {
             cold = values_of(keys, names);
         }
     }
+    cold
+}
+
+/// Returns the cold values of the keys that `command` names, and of the keys that those link to.
+pub fn values_used_by(keys: &Keys, command: &Command) -> Vec<ColdValue> {
+    let mut cold = values_of(keys, value_keys(command));
+    cold.extend(values_of(keys, command.linked_keys(keys)));
     cold
 }
 

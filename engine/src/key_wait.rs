@@ -169,7 +169,7 @@ pub fn block<N: Node>(
 fn wait<N: Node>(client: Client<N>, mut parked: Parked) -> impl Future<Output = Vec<u8>> {
     let plain = ringfort_server::Client::clone(&client);
     let command = parked.blocked.command.get();
-    let is_served_at_timeout = command.without_wait().is_some();
+    let is_served_at_timeout = command.spec.waits_for.is_served_at_timeout();
     let deadline = parked.wait.deadline.take_if(|_| is_served_at_timeout);
     let mut checks = match deadline.is_some() || command.becomes_ready_over_time() {
         true => serve_when_due(client, Arc::clone(&parked.blocked), deadline).boxed_local(),
@@ -249,7 +249,7 @@ fn ended_reply<N: Node>(client: &ringfort_server::Client<Worker<N>>, blocked: &B
     match unblocked {
         Some(Unblock::Error) => client.error(Error::UNBLOCKED),
         Some(Unblock::RoleChanged) => client.error(Error::ROLE_CHANGED),
-        _ if blocked.command.spec.waits_for == WaitsFor::Samples => {
+        _ if blocked.command.spec.waits_for.is_served_at_timeout() => {
             client.reply(|reply| reply.array(0))
         }
         // As in Redis, all others reply with a null array, even those that return a null string in a
@@ -272,8 +272,7 @@ impl<N: Node> Worker<N> {
         let (reply_to, served) = ReplyTo::new(self.server().id());
         let (ended_call, ended) = self.server_mut().calls_mut().expect();
         let waits = &self.shared().key_waits;
-        let awaits_deletion =
-            matches!(command.spec.waits_for, WaitsFor::EntriesForGroup | WaitsFor::Samples);
+        let awaits_deletion = command.spec.waits_for.ends_with_deletion();
         let blocked = Arc::new(Blocked {
             waiter: Waiter::new(waits.next.fetch_add(1, Relaxed), awaits_deletion),
             reply_to: Mutex::new(Some(reply_to)),

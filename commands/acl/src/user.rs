@@ -175,7 +175,7 @@ impl User {
             .any(|selector| selector.has(spec) && selector.allows_prefix(prefix, access_flags))
     }
 
-    /// Whether the command `spec` may read a key that it has found by itself.
+    /// Whether the command `spec` may read a key that is not among its arguments, but in its result.
     pub fn may_read_found(&self, spec: &Spec, key: &[u8], database: usize) -> bool {
         self.selectors()
             .any(|selector| selector.has(spec) && selector.allows_reading(key, database))

@@ -59,7 +59,7 @@ use ringfort_store::{Collection, Key, OwnedEntry};
 
 use crate::cost;
 use crate::handlers::set_algebra::Operation;
-use crate::table::{Command, Flags, OwnedCommand, WaitsFor};
+use crate::table::{Command, Flags, Handler, OwnedCommand, WaitsFor};
 
 const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
 
@@ -117,9 +117,10 @@ impl Command<'_> {
     /// Returns the form of a blocked command that replies with whatever data there is, if it does so
     /// when its wait ends.
     pub fn without_wait(&self) -> Option<OwnedCommand> {
-        let args = || follow::without_wait(&self.args);
-        (self.spec.waits_for == WaitsFor::Samples)
-            .then(|| OwnedCommand { spec: self.spec, args: args() })
+        if !self.spec.waits_for.is_served_at_timeout() {
+            return None;
+        }
+        Some(OwnedCommand { spec: self.spec, args: follow::without_wait(&self.args) })
     }
 
     /// Returns the keys that the command may use besides its own, which must be locked. They are
@@ -127,20 +128,26 @@ impl Command<'_> {
     #[inline]
     pub fn linked_keys(&self, keys: &Keys) -> LinkedKeys {
         let mut linked = LinkedKeys::new();
-        if self.spec.flags.contains(Flags::LINKED_KEYS)
-            && let Some(find) = self.spec.links
-        {
-            find(keys, &self.args, &mut linked);
+        if let Some(links) = self.spec.links.filter(|links| (links.applies)(&self.args)) {
+            (links.find)(keys, &self.args, &mut linked);
         }
         linked
     }
 
+    /// Returns whether the command uses the keys that its values link to, if there are any.
+    #[inline]
+    pub fn follows_links(&self) -> bool {
+        self.spec.links.is_some_and(|links| (links.applies)(&self.args))
+    }
+
+    /// Like [`Command::follows_links`], but also true for a script, whose commands are unknown.
+    pub fn may_follow_links(&self) -> bool {
+        self.follows_links() || matches!(self.spec.handler, Handler::Script(_))
+    }
+
     /// Returns whether the reply of a read can depend on keys that it does not name.
     pub fn reads_unnamed_keys(&self) -> bool {
-        let follows_links = || {
-            self.spec.name == "ts.info" || (2..self.args.len()).any(|at| self.args.is(at, "latest"))
-        };
-        self.has_pattern_keys() || self.spec.flags.contains(Flags::LINKED_KEYS) && follows_links()
+        self.has_pattern_keys() || self.follows_links()
     }
 
     /// Returns whether the command can read keys that are not among its arguments, as SORT does

@@ -6,8 +6,8 @@
 //! - A write to a key that was already swept is forwarded as its propagated command.
 //! - A write to a key that is not swept yet is not sent, because the sweep will see its result.
 //! - A command with keys on both sides of the sweep (RENAME, SMOVE …) cannot be replayed on the
-//!   target. Its keys are sent as they are after the command, and count as sent from then on. The
-//!   keys that its values link to count as its own.
+//!   target. Its keys are sent as they are after the command, and count as sent from then on.
+//!   This includes the linked keys that the command has used.
 //!
 //! Nothing is copied when a migration starts. Memory is needed only for commands that are queued
 //! but not taken yet. The sweep queues only about as much as is taken. The caller must bound the

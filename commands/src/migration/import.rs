@@ -127,8 +127,7 @@ impl SlotImporter {
             if !matches!(command.spec.handler, Handler::Keys(_)) {
                 break;
             }
-            values
-                .extend(cold::value_keys(&command).filter_map(|name| cold::value_of(&keys, name)));
+            values.extend(cold::values_used_by(&keys, &command));
         }
         values
     }

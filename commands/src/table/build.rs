@@ -6,8 +6,8 @@ use ringfort_store::PointRead;
 
 use super::spec::{
     Acl, Argument, ArgumentKind, BeginSearch, Docs, FindKeys, Flags, Handler, KeyFlags, KeySpec,
-    LinkFinder, Needs, NodeCommand, OtherDatabase, ScriptCommand, SessionCommand, Spec, Split,
-    WaitsFor,
+    LinkFinder, Links, Needs, NodeCommand, OtherDatabase, ScriptCommand, SessionCommand, Spec,
+    Split, WaitsFor,
 };
 use crate::handlers::context::Cx;
 
@@ -116,8 +116,12 @@ impl Spec {
         self
     }
 
-    pub const fn links(mut self, finder: LinkFinder) -> Spec {
-        self.links = Some(finder);
+    pub const fn links(self, find: LinkFinder) -> Spec {
+        self.links_if(|_| true, find)
+    }
+
+    pub const fn links_if(mut self, applies: fn(&Args) -> bool, find: LinkFinder) -> Spec {
+        self.links = Some(Links { applies, find });
         self.flags("linked_keys")
     }
 

@@ -49,7 +49,7 @@ pub struct Spec {
     pub other_database: OtherDatabase,
     pub keys: &'static [KeySpec],
     /// Set together with [`Flags::LINKED_KEYS`].
-    pub(crate) links: Option<LinkFinder>,
+    pub(crate) links: Option<Links>,
     /// The command's subcommands as declared in its command group's source file, before they get
     /// IDs. Used only to assemble the command table.
     pub(super) declared_subcommands: &'static [Spec],
@@ -109,6 +109,14 @@ pub type KeysHandler = fn(&mut Cx, &Args) -> CommandResult;
 /// Adds the keys that a command may use besides those that it names, which are locked. In a
 /// transaction it is called before the first command, so it must not depend on the values' contents.
 pub type LinkFinder = fn(&Keys, &Args, &mut LinkedKeys);
+
+/// How a command reaches keys through the links of its values.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Links {
+    /// Whether a call with these arguments follows links at all.
+    pub applies: fn(&Args) -> bool,
+    pub find: LinkFinder,
+}
 
 /// Selects how a command is executed.
 #[derive(Clone, Copy, Debug)]
@@ -447,6 +455,18 @@ pub enum WaitsFor {
     Samples,
 }
 
+impl WaitsFor {
+    /// Whether the command runs once more at its timeout, to reply with the data that there is.
+    pub fn is_served_at_timeout(self) -> bool {
+        self == WaitsFor::Samples
+    }
+
+    /// Whether deleting its key ends the command's wait.
+    pub fn ends_with_deletion(self) -> bool {
+        matches!(self, WaitsFor::EntriesForGroup | WaitsFor::Samples)
+    }
+}
+
 /// Which key of a command, if any, can be in another database that is named in its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtherDatabase {
@@ -613,6 +633,8 @@ flags! {
         IGNORES_VALUES = 27, "ignores_values";
         // The command can also use the keys that its keys' values link to.
         LINKED_KEYS = 28, "linked_keys";
+        // The command links its keys to each other, so they must stay on one node afterwards.
+        CREATES_LINK = 29, "creates_link";
     }
 }
 
@@ -627,7 +649,8 @@ impl Flags {
         .union(Flags::STREAMED)
         .union(Flags::ALL_DATABASES)
         .union(Flags::IGNORES_VALUES)
-        .union(Flags::LINKED_KEYS);
+        .union(Flags::LINKED_KEYS)
+        .union(Flags::CREATES_LINK);
 }
 
 flags! {

@@ -12,6 +12,7 @@ use ringfort_store::{Collection, EntryRef, Key, LargeValue, Type, Value, ValueMu
 
 use super::keys::Keys;
 use super::notify::EventClasses;
+use super::view::Keyspace;
 
 /// The directives of extension types, as one struct per type.
 #[derive(Clone, Debug, Default)]
@@ -30,18 +31,30 @@ impl ExtensionSettings {
 /// The names of keys that a command may use without naming them.
 pub type LinkedKeys = Vec<Box<[u8]>>;
 
+impl Keyspace {
+    /// In a cluster, a link to another slot has no effect, because that key may be on another node.
+    fn may_link(&self, key: &Key, name: &[u8]) -> bool {
+        !self.settings.is_clustered || slot_of(name) == key.slot
+    }
+
+    /// Returns the keys that the value of `key` links to, and that a command may use.
+    #[inline]
+    pub fn links<'a>(&'a self, database: usize, key: Key<'a>) -> impl Iterator<Item = &'a [u8]> {
+        self.databases[database].links(&key).filter(move |name| self.may_link(&key, name))
+    }
+}
+
 impl Keys<'_> {
     /// Whether the value of `key` may link to the key `name`.
     pub fn may_link(&self, key: &Key, name: &[u8]) -> bool {
-        !self.keyspace.settings.is_clustered || slot_of(name) == key.slot
+        self.keyspace.may_link(key, name)
     }
 
     /// Adds the keys that the value at `name` links to. It need not be in memory.
     #[inline]
     pub fn add_links(&self, name: &[u8], linked: &mut LinkedKeys) {
         let key = self.key(name);
-        let links = self.keyspace.databases[self.database].links(&key);
-        linked.extend(links.filter(|link| self.may_link(&key, link)).map(Box::from));
+        linked.extend(self.keyspace.links(self.database, key).map(Box::from));
     }
 
     /// Records that a write, which must be propagated, has used the link from `key` to `name`.

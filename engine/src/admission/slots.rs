@@ -172,7 +172,9 @@ impl<N: Node> Worker<N> {
                     Presence::Live => here = true,
                     Presence::Absent | Presence::Expired => missing = Some(key.slot),
                 }
-                lacks_linked_key |= command.spec.flags.contains(Flags::WRITE | Flags::LINKED_KEYS)
+                // This refuses a script before its first write, instead of halfway.
+                lacks_linked_key |= command.spec.may_write()
+                    && command.may_follow_links()
                     && self.lacks_linked_key(database, &key, now);
             }
         }
@@ -183,11 +185,8 @@ impl<N: Node> Worker<N> {
     /// Whether `key` links to a key of its slot that may be on the other node of a migration.
     fn lacks_linked_key(&self, database: usize, key: &Key, now: i64) -> bool {
         let keyspace = self.keyspace();
-        let database = &keyspace.databases[database];
-        let mut linked = database.links(key).map(|name| keyspace.hasher.key(name));
-        linked.any(|other| {
-            other.slot == key.slot && presence(database, &other, now) == Presence::Absent
-        })
+        let mut linked = keyspace.links(database, *key).map(|name| keyspace.hasher.key(name));
+        linked.any(|other| presence(&keyspace.databases[database], &other, now) == Presence::Absent)
     }
 
     /// Checks that all sharded pub/sub `channels` are in one slot that this node or its primary

@@ -221,7 +221,7 @@ impl<N: Node> ScriptHost<'_, N> {
     ) -> Result<(), HostCallStatus> {
         if !self.holds_node() {
             // While a script was suspended, other clients have written the keys that it has not
-            // locked. Their expiry times and stream IDs could lie in the script's future.
+            // locked. Their expiry times and stream IDs could be later than the script's clock.
             if self.narrowed.is_some() {
                 return Err(self.ask_for_node());
             }

@@ -6,6 +6,7 @@ use ahash::HashSet;
 use ringfort_commands::cold;
 use ringfort_commands::table::{Command, Handler, SessionCommand};
 use ringfort_core::account::{Account, Reservation};
+use ringfort_core::keyspace::extensions::LinkedKeys;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::{Batch, Limits, Parser};
@@ -14,6 +15,7 @@ use ringfort_server::{ConnectionId, Flow, Held, Scheduler, Wait};
 use super::budget::{LARGE_BYTES, ReadBudget};
 use super::read_set::ReadSet;
 use crate::execute::CommandContext;
+use crate::links;
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -163,7 +165,8 @@ impl<N: Node> Worker<N> {
                 context.database =
                     self.database_named(command.args.at(1)).unwrap_or(context.database);
             }
-            for name in cold::value_keys(&command) {
+            let linked = self.peek_links(&command, context);
+            for name in cold::value_keys(&command).chain(links::names(&linked)) {
                 if replaced.contains(&(context.database, name)) {
                     continue;
                 }
@@ -178,6 +181,20 @@ impl<N: Node> Worker<N> {
             replaced.extend(cold::replaced_keys(&command).map(|name| (context.database, name)));
         }
         reads
+    }
+
+    /// Returns the keys that `command` may reach through links, except from stripes that are locked.
+    fn peek_links(&mut self, command: &Command, context: CommandContext) -> LinkedKeys {
+        let mut linked = LinkedKeys::new();
+        if !command.may_follow_links() {
+            return linked;
+        }
+        for name in command.keys() {
+            if let Some(mut locked) = self.lock_one(slot_of(name).stripe()) {
+                context.keys(locked.keyspace_mut(), None).add_links(name, &mut linked);
+            }
+        }
+        linked
     }
 
     /// Returns the reads for the commands in the input of a connection that waits.

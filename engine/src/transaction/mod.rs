@@ -303,7 +303,7 @@ async fn run_locked<N: Node>(
     locked: TaskGuard,
 ) -> Vec<u8> {
     client.hold_later_pushes();
-    // Nobody has looked up its linked keys, so it cannot narrow its locks to its keys.
+    // Its linked keys have not been looked up, so it cannot narrow its locks to its keys.
     execution.contents.needs_node |= execution.contents.flags.contains(Flags::LINKED_KEYS);
     let mut unit = execution.unit_of(&client, locked);
     let role = client.check_role(execution.contents.writes());

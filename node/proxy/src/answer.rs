@@ -74,6 +74,13 @@ pub fn each_command(bytes: &[u8], mut work: impl FnMut(Command)) {
     }
 }
 
+/// Returns whether any of the RESP-encoded commands in `bytes` passes the `test`.
+pub fn any_command(bytes: &[u8], test: impl Fn(Command) -> bool) -> bool {
+    let mut has_passed = false;
+    each_command(bytes, |command| has_passed |= test(command));
+    has_passed
+}
+
 impl Proxy {
     /// Matches one reply from a backend node to its pending command, and either retries the command
     /// (for example after MOVED) or passes the reply on. An error means that the connection must be

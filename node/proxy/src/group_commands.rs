@@ -4,12 +4,13 @@ use std::ops::RangeInclusive;
 
 use ringfort_cluster::balance::parse_weight;
 use ringfort_commands::table::NodeCommand;
-use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
+use ringfort_resp::{RemoteError, Value};
 use ringfort_routing::groups::{Group, Machine, MoveError};
+use ringfort_series::options::DefaultRule;
 use ringfort_server::tasks::on_worker;
 
 use super::Client;
@@ -106,12 +107,16 @@ fn slots(args: &Args) -> Result<RangeInclusive<u16>, Error> {
 /// Fails if `ts-compaction-policy` has created a series in another slot than that of its source. A
 /// move would strand it, or delete it as a stale key.
 async fn check_default_rules(client: &Client) -> Result<(), Error> {
-    const AGGREGATIONS: &[u8] =
-        b"aggregation=(AVG,TWA,SUM,MIN,MAX,RANGE,FIRST,LAST,COUNT,COUNTNAN,\
-        COUNTALL,STD.P,STD.S,VAR.P,VAR.S)";
-    let question = [b"TS.QUERYINDEX", AGGREGATIONS, b"time_bucket!="];
-    // A backend without time series answers with an error.
-    for keys in ask_each(client, &primaries(client)?, &question).await.into_iter().flatten() {
+    let [aggregation, bucket] = DefaultRule::filters();
+    let question = [b"TS.QUERYINDEX", aggregation.as_bytes(), bucket.as_bytes()];
+    for answer in ask_each(client, &primaries(client)?, &question).await {
+        let keys = match answer {
+            // This backend has no time series.
+            Err(error) if RemoteError::of(error.0.as_bytes()) == RemoteError::UnknownCommand => {
+                continue;
+            }
+            answer => answer?,
+        };
         let lacks_tag = |key: &&[u8]| slot_of(key) != slot_of(&[key, &b"_"[..]].concat());
         if let Some(key) = keys.members().iter().filter_map(Value::bytes).find(lacks_tag) {
             return Err(Error::text(format!(

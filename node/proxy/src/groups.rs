@@ -58,6 +58,8 @@ pub struct Moves {
 pub enum Mover {
     /// A client's command whose keys are being migrated from the first group to the second.
     Command(PendingRetry, Group, Group),
+    /// A client's command whose keys are at the second group, which is being asked for their links.
+    Links(PendingRetry, Group, Group),
     Machine(Call),
     SourceRead(SourceRead),
 }
@@ -360,7 +362,7 @@ impl Proxy {
 
     /// Migrates those keys of a command whose slots are moving. The others are at `to` already.
     pub(super) fn migrate_keys_first(&mut self, mut again: PendingRetry, from: Group, to: Group) {
-        let mut keys = keys_in(&again.command);
+        let mut keys = again.keys();
         let moves = |key: &Vec<u8>| {
             self.turn(self.places.place_of(key), None) == RouteDecision::Move(from, to)
         };
@@ -373,7 +375,7 @@ impl Proxy {
         }
         keys.retain(moves);
         if keys.is_empty() {
-            return self.again.push(PendingRetry { to: RetryTarget::Moved(from, to), ..again });
+            return self.follow_links(again, from, to);
         }
         self.move_keys(Mover::Command(again, from, to), from, to, keys);
     }
@@ -441,6 +443,7 @@ impl Proxy {
                 });
             }
             Some(Mover::Command(again, from, to)) => self.keys_moved(again, from, to, reply),
+            Some(Mover::Links(again, from, to)) => self.links_answered(again, from, to, reply),
             Some(Mover::SourceRead(read)) => self.source_read_answered(number, read, reply),
             None => {}
         }
@@ -463,11 +466,11 @@ impl Proxy {
             }
         } else {
             again.to = match again.to {
-                RetryTarget::MoveKey(at) if at + 1 < keys_in(&again.command).len() => {
+                RetryTarget::MoveKey(at) if at + 1 < again.keys().len() => {
                     RetryTarget::MoveKey(at + 1)
                 }
                 RetryTarget::MoveKey(_) => RetryTarget::Reroute,
-                _ => RetryTarget::Moved(from, to),
+                _ => return self.follow_links(again, from, to),
             };
         }
         self.again.push(again);
@@ -484,7 +487,11 @@ impl Proxy {
                     });
                 });
             }
-            Some(Mover::Command(again, ..) | Mover::SourceRead(SourceRead { again, .. })) => {
+            Some(
+                Mover::Command(again, ..)
+                | Mover::Links(again, ..)
+                | Mover::SourceRead(SourceRead { again, .. }),
+            ) => {
                 self.retry_later(PendingRetry { reason, ..again });
             }
             None => {}
@@ -496,7 +503,7 @@ impl Proxy {
     /// command. BUSYKEY does not name the key, and the others may have failed for another reason,
     /// so several keys are first migrated one at a time.
     fn remove_stale_copy(&mut self, again: PendingRetry, from: Group, to: Group) {
-        let mut keys = keys_in(&again.command);
+        let mut keys = again.keys();
         let key = match again.to {
             RetryTarget::MoveKey(position) => keys.swap_remove(position),
             _ if keys.len() == 1 => keys.swap_remove(0),

@@ -21,6 +21,7 @@ mod forward;
 mod group_commands;
 mod groups;
 mod info;
+mod linked_keys;
 mod own_upstreams;
 mod queries;
 mod reply_order;

@@ -5,15 +5,14 @@
 //!   and an asynchronous node has taken over its keys (see `blocked`).
 //! - All attempts together take no longer than `backend timeout`.
 
-use ringfort_commands::table::spec::Acl;
-use ringfort_commands::table::{Flags, Handler, NodeCommand, OwnedCommand};
+use ringfort_commands::table::{Handler, NodeCommand, OwnedCommand};
 use ringfort_resp::error::Error;
 use ringfort_resp::remote_error::{RemoteError, has_refusal_message};
 use ringfort_routing::cluster_slots::redirection;
 use ringfort_routing::groups::Group;
 
 use super::Proxy;
-use super::answer::each_command;
+use super::answer::{any_command, each_command};
 use super::routing::{KeyPartition, NodeNumber, RoutingTable};
 use super::scripts::ScriptSafety;
 use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKind};
@@ -23,9 +22,6 @@ pub const PAUSE_US: u64 = 10_000;
 
 /// The end of the error for a write that a node has received but not answered.
 pub const UNKNOWN_OUTCOME: &str = "the command may or may not have run";
-
-const RULES_WHILE_MOVING: &str = "ERR a time series cannot be written while its slot is moving. Try \
-                                  again when PROXY SLOTS shows that the move has ended";
 
 const PATTERNS_WHILE_MOVING: &str = "ERR SORT cannot use patterns while its slot is moving. Try \
                                      again when PROXY SLOTS shows that the move has ended";
@@ -46,9 +42,18 @@ pub struct PendingRetry {
     pub to: RetryTarget,
     /// Why the proxy's last attempt to run this command at a backend failed.
     pub reason: String,
+    /// The keys of a moving slot that the command's keys are known to link to (see `linked_keys`).
+    pub linked: Vec<Vec<u8>>,
 }
 
 impl PendingRetry {
+    /// Returns the keys that must be at one group for the command to run there.
+    pub fn keys(&self) -> Vec<Vec<u8>> {
+        let mut keys = keys_in(&self.command);
+        keys.extend_from_slice(&self.linked);
+        keys
+    }
+
     /// Whether this is a blocking pop that a node may have served without delivering its reply.
     pub fn may_have_popped(&self) -> bool {
         self.waiting.is_write && matches!(self.to, RetryTarget::Successor(_))
@@ -185,7 +190,8 @@ impl Proxy {
         self.hold_client(waiting.origin);
         let due_us = self.server.now().mono_us + wait_us;
         let kind = UpstreamKind { reads_replicas: false, ..kind };
-        self.again.push(PendingRetry { due_us, kind, command, waiting, to, reason });
+        let linked = Vec::new();
+        self.again.push(PendingRetry { due_us, kind, command, waiting, to, reason, linked });
     }
 
     /// Makes the next command of the proxy client behind `origin` wait until its outstanding
@@ -318,16 +324,9 @@ impl Proxy {
                 RouteDecision::Send(node) => self.send_to(node, again),
                 // The keys that a pattern names are unknown, and may be at either group.
                 RouteDecision::Move(..) | RouteDecision::SourceOnly(..)
-                    if has_pattern_keys(&again.command) =>
+                    if any_command(&again.command, |command| command.has_pattern_keys()) =>
                 {
                     let reason = PATTERNS_WHILE_MOVING.to_owned();
-                    self.retry_later(PendingRetry { reason, ..again });
-                }
-                // The same holds for the destinations of a time series' rules.
-                RouteDecision::Move(..) | RouteDecision::SourceOnly(..)
-                    if may_follow_rules(&again.command) =>
-                {
-                    let reason = RULES_WHILE_MOVING.to_owned();
                     self.retry_later(PendingRetry { reason, ..again });
                 }
                 _ if safety == ScriptSafety::LacksSource => {
@@ -453,27 +452,7 @@ impl Proxy {
 }
 
 fn is_script(commands: &[u8]) -> bool {
-    let mut is_script = false;
-    each_command(commands, |command| {
-        is_script |= matches!(command.spec.handler, Handler::Script(_));
-    });
-    is_script
-}
-
-fn may_follow_rules(commands: &[u8]) -> bool {
-    let mut may_follow = false;
-    each_command(commands, |command| {
-        let spec = command.spec;
-        may_follow |= spec.acl.contains(Acl::TIMESERIES)
-            && spec.flags.contains(Flags::WRITE | Flags::LINKED_KEYS);
-    });
-    may_follow
-}
-
-fn has_pattern_keys(commands: &[u8]) -> bool {
-    let mut has_patterns = false;
-    each_command(commands, |command| has_patterns |= command.has_pattern_keys());
-    has_patterns
+    any_command(commands, |command| matches!(command.spec.handler, Handler::Script(_)))
 }
 
 /// Returns all keys of the encoded `commands`.

@@ -89,7 +89,7 @@ async fn with_explicit_ids(worker: &Handle, kind: UpstreamKind, command: &OwnedC
     encoded(words.iter().map(Vec::as_slice))
 }
 
-/// Returns the time for which `start`, which is `+` or `$`, stands in the series `key`.
+/// Resolves `start`, which is `+` or `$`, to a time in the series `key`.
 async fn first_time(
     worker: &Handle,
     kind: UpstreamKind,
@@ -107,7 +107,7 @@ async fn first_time(
     Ok(time.to_string().into_bytes())
 }
 
-/// Returns the ID for which `$` stands in the stream `key`. A node may lack a command or refuse it
+/// Resolves `$` to the last ID of the stream `key`. A node may lack a command or refuse it
 /// to the proxy's user, so up to three are tried within `backend timeout`.
 pub async fn last_id(worker: &Handle, kind: UpstreamKind, key: &[u8]) -> Result<Vec<u8>, Error> {
     let began_us = worker.borrow().server.now().mono_us;

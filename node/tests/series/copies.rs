@@ -104,7 +104,9 @@ fn an_rdb_file_of_redis_is_loaded_with_its_open_buckets() {
 
 #[test]
 fn a_backup_keeps_the_rules() {
-    let (source, target, directory) = (OURS.node(), OURS.node(), CheckDirectory::new());
+    let source = OURS.node();
+    let target = OURS.node();
+    let directory = CheckDirectory::new();
     create_pairs(&mut source.connect(), 0..10);
     write(&mut source.connect(), 0..2000);
     run_in(&directory, &format!("backup {} monday", source.address())).is(0, &[]);
@@ -117,7 +119,8 @@ fn a_backup_keeps_the_rules() {
 #[test]
 fn an_import_follows_the_corrections_that_have_no_event() {
     let source = Start::ringfort(2).option("--notify-keyspace-events", "EA").node();
-    let (target, directory) = (OURS.node(), CheckDirectory::new());
+    let target = OURS.node();
+    let directory = CheckDirectory::new();
     let mut client = source.connect();
     create_pairs(&mut client, 0..10);
     write(&mut client, 0..2000);
@@ -141,7 +144,8 @@ fn an_import_follows_the_corrections_that_have_no_event() {
 
 #[test]
 fn an_import_or_a_restore_fails_if_a_cluster_cannot_keep_a_rule() {
-    let (source, target) = (OURS.node(), cluster(&[OURS; 2], &[]));
+    let source = OURS.node();
+    let target = cluster(&[OURS; 2], &[]);
     create_pairs(&mut source.connect(), 0..1);
     run(&format!("import {} {}", source.address(), target[0].address()))
         .is(1, &["its rule with \"sums:0\" needs the same hash slot"]);

@@ -60,9 +60,20 @@ fn concurrent_writers_keep_all_rules_exact_without_locking_the_node() {
 
 #[test]
 fn a_script_that_is_run_again_with_more_keys_writes_each_sample_once() {
-    let node = Node::ringfort(4);
+    check_script_that_is_run_again(&Node::ringfort(4), 0);
+}
+
+#[test]
+fn a_script_that_is_run_again_restores_series_that_were_cold() {
+    check_script_that_is_run_again(&with_eager_tier().node(), 2);
+}
+
+fn check_script_that_is_run_again(node: &Node, cold_keys: i64) {
     let mut client = node.connect();
     create_pairs(&mut client, 0..1);
+    if cold_keys > 0 {
+        wait_for_info(node, "tier_keys", &cold_keys.to_string());
+    }
     let script = "redis.call('TS.MADD', KEYS[1], 1, 1, KEYS[1], 11, 1)
         redis.call('TS.ALTER', KEYS[1], 'LABELS', 'kind', 'altered')
         for i = 1, 20 do redis.call('TS.ADD', 'undeclared' .. i, 1, 1, 'LABELS', 'kind', 'new') end
@@ -146,7 +157,8 @@ fn a_query_shows_only_what_its_user_may_read() {
 #[test]
 fn a_reader_waits_for_enough_samples_and_gets_the_rest_at_its_timeout() {
     let node = Node::ringfort(4);
-    let (mut reader, mut writer) = (node.connect(), node.connect());
+    let mut reader = node.connect();
+    let mut writer = node.connect();
     create_pairs(&mut writer, 0..1);
     reader.send_command(&["TS.READ", "sums:0", "$", "BLOCK", "0", "2"]);
     wait_for_info(&node, "blocked_clients", "1");

@@ -5,7 +5,7 @@ use crate::common::append_only::{kill, run_all, wait_for_info};
 use crate::common::cluster::{OURS, begin_move, cluster, id, outcome};
 use crate::common::proxy::{proxy_for_cluster, proxy_for_groups, proxy_for_servers};
 use crate::common::replication::Server;
-use crate::common::{Client, Node, Reply};
+use crate::common::{Client, Node, Reply, Start, eventually};
 
 const QUERIES: [&str; 6] = [
     "TS.QUERYINDEX kind=raw",
@@ -75,7 +75,8 @@ fn a_proxy_splits_writes_and_answers_for_all_backends() {
 fn a_reader_waits_through_a_proxy_while_its_slot_moves() {
     let nodes = cluster(&[OURS; 2], &[]);
     let proxy = proxy_for_cluster(&nodes, &[]);
-    let (mut reader, mut writer) = (proxy.connect(), proxy.connect());
+    let mut reader = proxy.connect();
+    let mut writer = proxy.connect();
     run_all(&mut writer, &["TS.ADD {t} 1 1"]);
     reader.send_command(&["TS.READ", "{t}", "$", "BLOCK", "0", "2"]);
     wait_for_info(&nodes[1], "blocked_clients", "1");
@@ -104,12 +105,14 @@ fn a_rule_moves_with_its_slot() {
 #[test]
 fn a_query_finds_each_series_of_a_slot_that_migrates_key_by_key() {
     let nodes = cluster(&[OURS; 2], &[]);
-    let (mut target, mut source) = (nodes[0].connect(), nodes[1].connect());
+    let mut target = nodes[0].connect();
+    let mut source = nodes[1].connect();
     pipeline(&mut source, (0..3).map(|it| format!("TS.ADD {{t}}{it} 1 1 LABELS kind raw")));
     run_all(&mut target, &[&format!("CLUSTER SETSLOT {SLOT} IMPORTING {}", id(&nodes[1]))]);
     run_all(&mut source, &[&format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", id(&nodes[0]))]);
     for (key, option) in [("{t}0", ""), ("{t}1", "COPY")] {
-        let (ip, port) = (nodes[0].ip(), nodes[0].port());
+        let ip = nodes[0].ip();
+        let port = nodes[0].port();
         run_all(&mut source, &[&format!("MIGRATE {ip} {port} {key} 0 10000 {option}")]);
         for client in [&mut source, &mut target] {
             let counts = client.run("TS.MRANGE - + FILTER kind=raw GROUPBY kind REDUCE count");
@@ -122,13 +125,19 @@ fn a_query_finds_each_series_of_a_slot_that_migrates_key_by_key() {
 #[test]
 fn a_source_takes_no_sample_while_its_destination_is_on_the_other_node() {
     let nodes = cluster(&[OURS; 2], &[]);
-    let (mut target, mut source) = (nodes[0].connect(), nodes[1].connect());
+    let mut target = nodes[0].connect();
+    let mut source = nodes[1].connect();
     pipeline(&mut source, with_rule("{t}raw", "{t}sums"));
     run_all(&mut target, &[&format!("CLUSTER SETSLOT {SLOT} IMPORTING {}", id(&nodes[1]))]);
     run_all(&mut source, &[&format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", id(&nodes[0]))]);
     let migrate = |key| format!("MIGRATE {} {} {key} 0 10000", nodes[0].ip(), nodes[0].port());
-    run_all(&mut source, &["TS.ADD {t}raw 1 1", &migrate("{t}sums")]);
+    run_all(&mut source, &["SET {t}first 1", "TS.ADD {t}raw 1 1", &migrate("{t}sums")]);
     assert!(source.run("TS.ADD {t}raw 11 1").error().starts_with("TRYAGAIN"));
+    let script = "redis.call('SET', KEYS[1], 2) redis.call('TS.ADD', KEYS[2], 11, 1)";
+    assert!(
+        source.call(&["EVAL", script, "2", "{t}first", "{t}raw"]).error().starts_with("TRYAGAIN")
+    );
+    assert_eq!(source.run("GET {t}first"), Reply::bulk("1"));
     run_all(&mut source, &[&migrate("{t}raw")]);
     run_all(&mut target, &["ASKING", "TS.ADD {t}raw 11 1", "ASKING"]);
     assert_eq!(target.run("TS.RANGE {t}sums - +").to_string(), "[[:0, +1]]");
@@ -148,4 +157,43 @@ fn a_proxy_does_not_let_a_move_separate_the_ends_of_a_rule() {
     }
     run_all(&mut client, &["TS.ADD untagged 1 1"]);
     assert!(client.run("PROXY MOVE 0 511 1").error().contains("'untagged_SUM_10'"));
+    for backend in &backends {
+        run_all(&mut backend.connect(), &["ACL SETUSER default -ts.queryindex"]);
+    }
+    assert!(client.run("PROXY MOVE 0 511 1").error().starts_with("NOPERM"));
+}
+
+/// Regression: writes to series failed during a move, and a script or RENAME broke their rules.
+#[test]
+fn a_proxy_migrates_both_ends_of_a_rule_before_a_command() {
+    let backends = [OURS.node(), OURS.node()];
+    let slot = crc32fast::hash(b"t") % 1024;
+    let groups = [
+        format!("group 0 {} {slot}", backends[0].address()),
+        format!("group 1 {}", backends[1].address()),
+    ];
+    let proxy = Start::proxy(&groups).node();
+    let mut client = proxy.connect();
+    for pair in 0..5 {
+        pipeline(&mut client, with_rule(&format!("{{t}}raw{pair}"), &format!("{{t}}sums{pair}")));
+        run_all(&mut client, &[&format!("TS.ADD {{t}}raw{pair} 1 1")]);
+    }
+    // Without SCAN, only the clients' commands migrate keys.
+    run_all(&mut backends[0].connect(), &["ACL SETUSER default -scan"]);
+    run_all(&mut client, &[&format!("PROXY MOVE {slot} {slot} 1"), "SET {t}probe 1"]);
+    eventually("commands migrate their keys", || {
+        run_all(&mut client, &["GET {t}probe"]);
+        (backends[1].connect().run("DBSIZE") == Reply::Integer(1)).then_some(())
+    });
+
+    run_all(&mut client, &["TS.ADD {t}raw0 11 1"]);
+    let script = "return redis.call('TS.ADD', KEYS[1], 11, 1)";
+    assert_eq!(client.call(&["EVAL", script, "1", "{t}raw1"]), Reply::Integer(11));
+    run_all(&mut client, &["MULTI", "TS.MADD {t}raw2 11 1", "EXEC"]);
+    run_all(&mut client, &["RENAME {t}sums3 {t}renamed", "TS.ADD {t}raw3 11 1"]);
+    assert_eq!(client.run("TS.GET {t}sums4 LATEST").to_string(), "[:0, +1]");
+    for sums in ["sums0", "sums1", "sums2", "renamed"] {
+        assert_eq!(client.run(&format!("TS.RANGE {{t}}{sums} - +")).to_string(), "[[:0, +1]]");
+    }
+    assert!(client.run("PROXY SLOTS").text().contains("blocked by"));
 }

@@ -1,22 +1,32 @@
 //! A value that cannot be read is an error, and never a missing key.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 
 use super::*;
+use crate::common::Random;
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::replication::{follow, syncs, wait_for_link, wait_until_caught_up};
 
 const KEYS: u64 = 8000;
 const VALUE_BYTES: usize = 4000;
+const HEADER_BYTES: usize = 10;
 
 /// Overwrites a part of the first record in the tier's file, and returns that record's key.
 fn damage_a_record(node: &Node) -> String {
     damage_the_record_at(node, 0)
 }
 
+/// Returns the offset of the first record of `key` in the first 32 MiB of the tier's file.
+fn offset_of_record(node: &Node, key: &str) -> u64 {
+    let mut bytes = vec![0; 32 << 20];
+    File::open(file_of(node)).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+    let is_record =
+        |start: &[u8]| usize::from(start[4]) == key.len() && start.ends_with(key.as_bytes());
+    bytes.windows(HEADER_BYTES + key.len()).position(is_record).expect("the key is cold") as u64
+}
+
 fn damage_the_record_at(node: &Node, offset: u64) -> String {
-    const HEADER_BYTES: usize = 10;
     let file = OpenOptions::new().read(true).write(true).open(file_of(node)).unwrap();
     let mut start = [0; 64];
     file.read_exact_at(&mut start, offset).unwrap();
@@ -47,6 +57,26 @@ fn a_damaged_record_fails_what_needs_it_until_it_is_overwritten() {
     assert!(number(&node, "tier_read_errors") > 0);
     run_all(&mut client, &["MULTI", &format!("DEL {key}"), &format!("RPUSH {key} new"), "EXEC"]);
     assert_eq!(client.run("SAVE"), Reply::ok());
+}
+
+/// Regression: a transaction must not start if a series that one of its rules writes to is unreadable.
+#[test]
+fn a_damaged_destination_of_a_rule_fails_a_transaction_before_its_first_write() {
+    let node = limited(4).node();
+    let mut client = node.connect();
+    run_all(
+        &mut client,
+        &["TS.CREATE raw", "TS.CREATE sums", "TS.CREATERULE raw sums AGGREGATION sum 1"],
+    );
+    let mut random = Random::new(1);
+    for time in 1..1000 {
+        run_all(&mut client, &[&format!("TS.ADD sums {time} {}", random.next() >> 34)]);
+    }
+    fill(&node, KEYS, VALUE_BYTES);
+    damage_the_record_at(&node, offset_of_record(&node, "sums"));
+    run_all(&mut client, &["MULTI", "SET new 1", "TS.ADD raw 2000 1"]);
+    assert_unreadable(&client.run("EXEC"));
+    assert_eq!(client.run("EXISTS new").integer(), 0);
 }
 
 /// Regression: the failed save stopped all writes, including the DEL that would have cured it.

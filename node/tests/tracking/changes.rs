@@ -266,3 +266,19 @@ fn sort_with_patterns_is_invalidated_at_once() {
         }
     }
 }
+
+#[test]
+fn the_open_bucket_of_a_rule_is_invalidated_at_once() {
+    let node = Node::ringfort(4);
+    let mut writer = node.connect();
+    for line in ["TS.CREATE raw", "TS.CREATE sums", "TS.CREATERULE raw sums AGGREGATION sum 10"] {
+        assert_eq!(writer.run(line), Reply::ok());
+    }
+    let mut client = caching(&node, "NOLOOP", &[]);
+    for (line, invalidated) in
+        [("TS.GET sums LATEST", "sums"), ("TS.INFO raw", "raw"), ("TS.GET sums", "")]
+    {
+        assert!(!client.run(line).is_error());
+        assert_eq!(told(&mut client), invalidated, "{line}");
+    }
+}

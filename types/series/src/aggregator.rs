@@ -49,8 +49,12 @@ impl Aggregator {
         found.map(|(_, aggregator)| *aggregator)
     }
 
+    pub fn all() -> impl Iterator<Item = Aggregator> {
+        NAMES.iter().map(|(_, aggregator)| *aggregator)
+    }
+
     pub fn numbered(number: u64) -> Option<Aggregator> {
-        NAMES.iter().map(|(_, aggregator)| *aggregator).find(|it| *it as u64 == number)
+        Aggregator::all().find(|it| *it as u64 == number)
     }
 
     /// Returns its name in lower case.

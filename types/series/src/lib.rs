@@ -3,7 +3,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | `samples` | A series' samples, in compressed blocks |
-//! | `series`, `rule`, [`options`] | The value of a key, and what a write does to it |
+//! | `series`, `rule`, [`options`] | A series, its rules and options, and the writes to it |
 //! | `aggregator`, `range` | The rows that a query of one series returns |
 //! | [`commands`] | The commands that name their keys |
 //! | [`query`] | The commands that find series by their labels |

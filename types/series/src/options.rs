@@ -5,7 +5,7 @@ use ringfort_core::keyspace::keys::Keys;
 use crate::aggregator::Aggregator;
 use crate::buckets::Buckets;
 
-/// What a sample does to one with the same time. The numbers are those of RDB files.
+/// How a new sample is merged with an existing one at the same time. The numbers are those of RDB files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DuplicatePolicy {
     Block = 1,
@@ -104,6 +104,9 @@ impl Defaults {
     }
 }
 
+const AGGREGATION_LABEL: &str = "aggregation";
+const BUCKET_LABEL: &str = "time_bucket";
+
 /// One item of `ts-compaction-policy`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct DefaultRule {
@@ -127,6 +130,19 @@ impl DefaultRule {
         let alignment = parts.next().map_or(Some(0), parse_duration)?;
         let buckets = Buckets { duration_ms, alignment };
         parts.next().is_none().then_some(DefaultRule { aggregator, buckets, retention_ms })
+    }
+
+    /// Returns the labels that a destination has besides those of its source.
+    pub(crate) fn labels(&self) -> [(&'static str, String); 2] {
+        let aggregation = self.aggregator.name().to_ascii_uppercase();
+        [(AGGREGATION_LABEL, aggregation), (BUCKET_LABEL, self.buckets.duration_ms.to_string())]
+    }
+
+    /// Returns the filters of a query that finds the destinations of all default rules.
+    pub fn filters() -> [String; 2] {
+        let names = Vec::from_iter(Aggregator::all().map(Aggregator::name));
+        let names = names.join(",").to_ascii_uppercase();
+        [format!("{AGGREGATION_LABEL}=({names})"), format!("{BUCKET_LABEL}!=")]
     }
 
     /// Returns the name of the rule's destination, such as `key_MAX_60000`.

@@ -77,7 +77,7 @@ const fn change_rule(name: &'static str, arity: i16, handler: KeysHandler) -> Sp
 }
 
 const fn range(name: &'static str, handler: KeysHandler) -> Spec {
-    let spec = read_key(name, -4, handler).links(links::of_latest);
+    let spec = read_key(name, -4, handler).links_if(links::has_latest, links::of_key);
     spec.arguments(&[KEY, FROM, TO, LATEST, BY_TIME, BY_VALUE, COUNT, AGGREGATION])
 }
 
@@ -86,7 +86,7 @@ const fn joined_range(name: &'static str, handler: KeysHandler) -> Spec {
     const ARGUMENTS: &[Argument] =
         &[NUMKEYS, KEY.multiple(), FROM, TO, LATEST, BY_TIME, BY_VALUE, COUNT, AGGREGATION];
     let spec = Spec::new(name, -5).run(handler).flags("readonly").keys(KEYS);
-    spec.links(links::of_counted_latest).arguments(ARGUMENTS)
+    spec.links_if(links::has_latest, links::of_counted_keys).arguments(ARGUMENTS)
 }
 
 const fn query(name: &'static str, arity: i16) -> Spec {
@@ -154,7 +154,7 @@ pub const COMMANDS: &[Spec] = &[
         "Deletes the samples in a range of times.",
     ),
     change_rule("ts.createrule", -6, define::create_rule)
-        .flags("fast")
+        .flags("fast creates_link")
         .arguments(&[
             key("source"),
             key("destination"),
@@ -167,11 +167,10 @@ pub const COMMANDS: &[Spec] = &[
         .flags("fast")
         .arguments(&[key("source"), key("destination")])
         .docs("1.0.0", O_RULES, "Deletes a compaction rule."),
-    read_key_fast("ts.get", -2, read::get).links(links::of_latest).arguments(&[KEY, LATEST]).docs(
-        "1.0.0",
-        "O(1)",
-        "Returns the last sample of a time series.",
-    ),
+    read_key_fast("ts.get", -2, read::get)
+        .links_if(links::has_latest, links::of_key)
+        .arguments(&[KEY, LATEST])
+        .docs("1.0.0", "O(1)", "Returns the last sample of a time series."),
     read_key_fast("ts.info", -2, read::info)
         .links(links::of_key)
         .arguments(&[KEY, token("debug", "DEBUG").optional()])
@@ -236,13 +235,27 @@ pub const COMMANDS: &[Spec] = &[
         .docs("8.10.0", O_SERIES, "Returns the names of labels, or the values of one."),
 ];
 
-pub const INTERNAL: &[Spec] = &[Spec::new("_ts.shard", -5)
-    .node(NodeCommand::LabelShard)
-    .flags("admin noscript no_multi readonly")
-    .arguments(&[string("argument").multiple()])
-    .docs(
-        "8.10.0",
-        O_SERIES,
-        "An internal command that returns one shard's part of a query by labels.",
-    )
-    .system()];
+pub const INTERNAL: &[Spec] = &[
+    Spec::new("_ts.shard", -5)
+        .node(NodeCommand::LabelShard)
+        .flags("admin noscript no_multi readonly")
+        .arguments(&[string("argument").multiple()])
+        .docs(
+            "8.10.0",
+            O_SERIES,
+            "An internal command that returns one shard's part of a query by labels.",
+        )
+        .system(),
+    Spec::new("_ts.links", -2)
+        .run(links::list)
+        .flags("readonly ignores_values")
+        .keys(&[KeySpec::all_from(1, "RO")])
+        .split(Split::Elements)
+        .arguments(&[KEY.multiple()])
+        .docs(
+            "8.10.0",
+            O_RULES,
+            "An internal command that returns the keys that a write to each key may also use.",
+        )
+        .system(),
+];

@@ -5,6 +5,7 @@
 
 use ringfort_core::command::context::Cx;
 use ringfort_core::command::cost;
+use ringfort_core::keyspace::key_list::KeyList;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -77,8 +78,9 @@ pub fn madd(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let mut command = OwnedArgs::default();
     cx.reply.array(count);
+    let mut list = KeyList::new(args.iter().skip(1).step_by(3));
     for at in (1..args.len()).step_by(3) {
-        let key = keys.key(args.at(at));
+        let key = list.next(keys).expect("each sample has a key");
         let value = args.at(at + 2);
         let stored = parse_sample(keys, args.at(at + 1), value).and_then(|sample| {
             Ok((sample.time, store(keys, &key, sample, None)?.ok_or(NOT_A_SERIES)?))

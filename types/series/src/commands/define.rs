@@ -56,10 +56,9 @@ fn add_default_rule(keys: &mut Keys, source: &Key, labels: &[Label], rule: Defau
         return;
     }
     let DefaultRule { aggregator, buckets, retention_ms } = rule;
-    let aggregation = aggregator.name().to_ascii_uppercase();
-    let duration = buckets.duration_ms.to_string();
+    let own_labels = rule.labels();
     let own_labels: [Label; 2] =
-        [(b"aggregation", aggregation.as_bytes()), (b"time_bucket", duration.as_bytes())];
+        own_labels.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
     let defaults = Defaults::of(keys).options;
     let options = Options { retention_ms, ignored_ms: 0, ignored_difference: 0.0, ..defaults };
     store_new(keys, &destination, options, &[labels, &own_labels].concat());

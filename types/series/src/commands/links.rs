@@ -3,10 +3,12 @@
 //! The `of_*` functions tell the engine which keys a command may reach in that way, so that it locks
 //! them first.
 
+use ringfort_core::command::context::Cx;
 use ringfort_core::keyspace::extensions::LinkedKeys;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
+use ringfort_resp::error::CommandResult;
 use ringfort_store::Key;
 
 use super::visible;
@@ -26,34 +28,46 @@ pub fn of_two_keys(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
 
 /// For a command that creates a missing series, with the rules of `ts-compaction-policy`.
 pub fn of_created_key(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
-    let key = keys.key(args.at(1));
-    keys.add_links(key.bytes, linked);
-    let names = Defaults::of(keys).rules.iter().map(|rule| rule.destination(key.bytes));
-    linked.extend(names.filter(|name| keys.may_link(&key, name)));
+    add_with_default_rules(keys, args.at(1), linked);
+}
+
+fn add_with_default_rules(keys: &Keys, name: &[u8], linked: &mut LinkedKeys) {
+    keys.add_links(name, linked);
+    for rule in &Defaults::of(keys).rules {
+        let destination = rule.destination(name);
+        if keys.may_link(&keys.key(name), &destination) {
+            linked.push(destination);
+        }
+    }
 }
 
 pub fn of_samples(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
     args.iter().skip(1).step_by(3).for_each(|name| keys.add_links(name, linked));
 }
 
-/// For a read, which needs a source only for LATEST.
-pub fn of_latest(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
-    if has_latest(args) {
-        of_key(keys, args, linked);
-    }
-}
-
-/// Like [`of_latest`], for the keys after a count.
-pub fn of_counted_latest(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
-    if has_latest(args)
-        && let Ok(count) = super::read::key_count(args)
-    {
+/// For the keys after a count.
+pub fn of_counted_keys(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
+    if let Ok(count) = super::read::key_count(args) {
         args.iter().skip(2).take(count).for_each(|name| keys.add_links(name, linked));
     }
 }
 
-fn has_latest(args: &Args) -> bool {
+/// A read needs a series' source only for LATEST.
+pub fn has_latest(args: &Args) -> bool {
     (2..args.len()).any(|at| args.is(at, "latest"))
+}
+
+/// Implements `_TS.LINKS key [key …]`, which a proxy uses to migrate both ends of a rule before a
+/// command. Unlike TS.INFO, it also lists the keys that are missing on this node.
+pub fn list(cx: &mut Cx, args: &Args) -> CommandResult {
+    cx.reply.array(args.len() - 1);
+    for name in args.iter().skip(1) {
+        let mut linked = LinkedKeys::new();
+        add_with_default_rules(&cx.keys, name, &mut linked);
+        cx.reply.array(linked.len());
+        linked.iter().for_each(|name| cx.reply.bulk(name));
+    }
+    Ok(())
 }
 
 fn linked<'k>(keys: &'k Keys, key: &Key, name: &[u8]) -> Option<&'k Series> {

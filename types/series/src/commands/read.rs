@@ -11,13 +11,10 @@ use ringfort_resp::text::number::parse_count;
 use ringfort_store::extension::ExtensionValue;
 
 use super::{found, links, read};
-use crate::range::{NUMBER_NS, RangeQuery, Stop, Table, Words};
+use crate::range::{NUMBER_NS, QUERY_BYTES_MAX, RangeQuery, Stop, TOO_LARGE, Table, Words};
 use crate::samples::{Extent, Order, Sample, Samples, Time};
 use crate::series::Series;
 use crate::text::{self, write_row};
-
-/// The most memory that TS.NRANGE takes for the rows that it joins.
-const JOINED_BYTES_MAX: usize = 1 << 30;
 
 /// Implements `TS.GET key [LATEST]`.
 pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -156,8 +153,8 @@ fn join(cx: &mut Cx, args: &Args, order: Order) -> CommandResult {
 }
 
 fn reserve_joined(bytes: usize) -> CommandResult {
-    if bytes > JOINED_BYTES_MAX {
-        return Err(Error::new("ERR the query would take more than 1 GiB of memory"));
+    if bytes > QUERY_BYTES_MAX {
+        return Err(TOO_LARGE);
     }
     growth::reserve(bytes)
 }

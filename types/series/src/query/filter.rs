@@ -15,7 +15,7 @@ pub struct Filter(Vec<Condition>);
 #[derive(Debug, PartialEq)]
 struct Condition {
     name: Box<[u8]>,
-    /// In ascending order. `None` stands for any value.
+    /// In ascending order. `None` matches any value.
     values: Option<Vec<Box<[u8]>>>,
     /// Whether a series must have such a label, or must not.
     is_required: bool,

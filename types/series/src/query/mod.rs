@@ -21,12 +21,10 @@ pub use scan::Scan;
 
 use crate::aggregator::Aggregator;
 pub use crate::range::Meter;
+use crate::range::{QUERY_BYTES_MAX, TOO_LARGE};
 use crate::range::{RangeQuery, Table};
 use crate::samples::Sample;
 use crate::series::Series;
-
-const TOO_LARGE: Error = Error::new("ERR the query would take more than 1 GiB of memory");
-const EVALUATED_BYTES_MAX: usize = 1 << 30;
 
 pub struct Query {
     kind: Kind,
@@ -155,7 +153,7 @@ impl Query {
     pub fn evaluate(&self, found: &[Found], meter: Meter) -> Result<Vec<Row>, Error> {
         meter(found.len() * Row::COST_NS)?;
         let mut rows = Vec::with_capacity(found.len());
-        let mut room_bytes = EVALUATED_BYTES_MAX;
+        let mut room_bytes = QUERY_BYTES_MAX;
         for Found { descriptor, series, sample } in found {
             let mut table = Table::new(self.width());
             if let (Kind::Ranges(ranges), Some(series)) = (&self.kind, series) {

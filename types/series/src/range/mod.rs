@@ -26,6 +26,10 @@ pub type Meter<'a> = &'a dyn Fn(usize) -> CommandResult;
 /// The estimated time to write one number of a reply.
 pub const NUMBER_NS: usize = 30;
 
+/// The most memory that one query takes for the rows that it joins or groups.
+pub const QUERY_BYTES_MAX: usize = 1 << 30;
+pub const TOO_LARGE: Error = Error::new("ERR the query would take more than 1 GiB of memory");
+
 /// Takes the next row.
 type Emit<'a> = &'a mut dyn FnMut(Time, &[f64]) -> Result<(), Stop>;
 
