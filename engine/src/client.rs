@@ -18,7 +18,7 @@ use ringfort_server::holds::{Actions, Cause};
 use ringfort_server::{ConnectionId, Flow, Service, WaitCause};
 use ringfort_store::number_set::NumberSet;
 
-use crate::admission::Admission;
+use crate::admission::PinnedState;
 use crate::conflicts::INTERRUPTED;
 use crate::execute::CommandContext;
 use crate::key_access::KeyAccess;
@@ -34,7 +34,7 @@ pub struct Client<N: Node> {
     pub(crate) command: &'static str,
     /// The locks of the enclosing transaction or script, if there is one.
     enclosing: Option<ParkedRef>,
-    pub(crate) admission: Option<Rc<Admission>>,
+    pub(crate) pinned: Option<Rc<PinnedState>>,
 }
 
 /// The settings that a task keeps from its start, because a change could fail a running unit halfway.
@@ -74,7 +74,7 @@ impl<N: Node> Clone for Client<N> {
             outcome: Rc::clone(&self.outcome),
             command: self.command,
             enclosing: self.enclosing.clone(),
-            admission: self.admission.clone(),
+            pinned: self.pinned.clone(),
         }
     }
 }
@@ -125,7 +125,7 @@ impl<N: Node> Client<N> {
             has_written: Cell::new(false),
             doubt: Cell::new(None),
         });
-        Client { client, outcome, command, enclosing: None, admission: None }
+        Client { client, outcome, command, enclosing: None, pinned: None }
     }
 
     pub(crate) fn kept_settings(&self) -> KeptSettings {
@@ -286,7 +286,7 @@ impl<N: Node> Client<N> {
     /// command waited, and the write would not be logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
         let result = N::check_role(&self.worker.borrow(), self.caller, writes);
-        if self.admission.as_ref().is_some_and(|admission| admission.writes.is_ok()) {
+        if self.pinned.as_ref().is_some_and(|pinned| pinned.writes.is_ok()) {
             Ok(())
         } else {
             result

@@ -9,6 +9,7 @@
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
+use ringfort_commands::table::{Flags, Spec};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction::{self, Victims};
@@ -31,6 +32,19 @@ const CATCH_UP_STEPS_MAX: usize = 1024;
 const STALLED_FRACTION: u64 = 8;
 
 impl<N: Node> Worker<N> {
+    /// Evicts keys if the node is over `maxmemory` and the command may allocate (DENYOOM). Fails
+    /// with OOM if the node is over the limit and nothing can be evicted.
+    #[inline]
+    pub fn check_memory(&mut self, spec: &Spec) -> Result<(), Error> {
+        if self.settings().maxmemory == 0 || !spec.flags.contains(Flags::DENYOOM) {
+            return Ok(());
+        }
+        // Evict for this command's allocations at the end of the iteration, even if only reads
+        // follow.
+        self.cron_mut().request_eviction();
+        self.make_room()
+    }
+
     /// Evicts keys or stalled clients if the node is over `maxmemory`. Runs periodically.
     pub(crate) fn evict_if_over_memory(&mut self) {
         if self.is_memory_limited() {

@@ -25,7 +25,7 @@ use super::hints::Hint;
 use super::reports::Reports;
 use super::running::RunningScript;
 use super::undo::Undo;
-use crate::admission::{Admission, Permit};
+use crate::admission::{Permit, PinnedState};
 use crate::conflicts::Progress;
 use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
@@ -66,7 +66,7 @@ pub struct ScriptState {
     /// The reply of a script that is being aborted because its slot has moved.
     pub redirection: Option<Error>,
     /// Set for a script in a transaction, and for one that has written and been suspended since.
-    pub admission: Option<Rc<Admission>>,
+    pub pinned: Option<Rc<PinnedState>>,
     /// Where the script's next writes go (`redis.set_repl`).
     pub targets: Targets,
     /// `maxmemory` was exceeded when the script started, so commands that may allocate are
@@ -107,7 +107,7 @@ impl ScriptState {
     /// Whether a write that does not fit may still fail, as it would outside a script.
     fn may_fail_for_size(&self) -> bool {
         let allows_oom = self.flags.is_some_and(|flags| flags.contains(FunctionFlags::ALLOW_OOM));
-        !self.has_written && self.admission.is_none() && !allows_oom
+        !self.has_written && self.pinned.is_none() && !allows_oom
     }
 
     /// Has a function that has just ended start again, if it has used an outdated copy of its
@@ -264,7 +264,7 @@ impl<N: Node> ScriptHost<'_, N> {
     #[cold]
     fn redirect(&mut self) -> bool {
         let progress = &mut *self.progress;
-        if progress.done == Progress::Repeatable && progress.admission.is_none() {
+        if progress.done == Progress::Repeatable && progress.pinned.is_none() {
             let CommandContext { database, caller, .. } = progress.context;
             progress.redirection =
                 self.worker.admit_under(None, *self.script, database, caller).err();
@@ -339,10 +339,10 @@ impl<N: Node> ScriptHost<'_, N> {
             let allowed = N::check_restrictions(worker, caller, spec, std::iter::empty());
             let is_loading =
                 allowed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Loading);
-            let has_waited = progress.running.is_some() || progress.admission.is_some();
-            let allowed = match &progress.admission {
-                Some(admission) if admission.writes.is_ok() => Ok(()),
-                Some(admission) if writes => allowed.and(admission.writes.clone()),
+            let has_waited = progress.running.is_some() || progress.pinned.is_some();
+            let allowed = match &progress.pinned {
+                Some(pinned) if pinned.writes.is_ok() => Ok(()),
+                Some(pinned) if writes => allowed.and(pinned.writes.clone()),
                 // A load that has begun since waits for the script's keys.
                 _ if is_loading && !writes && has_waited => Ok(()),
                 _ => allowed,
@@ -354,7 +354,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 _ => error,
             })?;
         }
-        let admitted = worker.admit_under(progress.admission.as_deref(), command, database, caller);
+        let admitted = worker.admit_under(progress.pinned.as_deref(), command, database, caller);
         let permit = admitted.map_err(|error| match error.kind() {
             ErrorKind::ClusterDown => {
                 Error::new("ERR Script attempted to execute a command while the cluster is down")

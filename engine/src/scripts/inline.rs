@@ -7,7 +7,7 @@ use ringfort_store::{Fingerprint, KeySet};
 
 use super::run::{Ended, finish};
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
-use crate::admission::Admission;
+use crate::admission::PinnedState;
 use crate::conflicts::Progress;
 use crate::execute::CommandContext;
 use crate::node::Node;
@@ -16,7 +16,7 @@ use crate::worker::{Connection, Worker};
 
 /// The progress and undeclared keys of those scripts, for the transaction's unit if it becomes a task.
 pub struct InlineScripts {
-    admission: Rc<Admission>,
+    pinned: Rc<PinnedState>,
     /// Whether the node has stayed over `maxmemory` after evicting for the transaction.
     is_out_of_memory: bool,
     progress: Progress,
@@ -27,9 +27,9 @@ pub struct InlineScripts {
 }
 
 impl InlineScripts {
-    pub fn new(admission: Rc<Admission>, is_out_of_memory: bool) -> InlineScripts {
+    pub fn new(pinned: Rc<PinnedState>, is_out_of_memory: bool) -> InlineScripts {
         InlineScripts {
-            admission,
+            pinned,
             is_out_of_memory,
             progress: Progress::Repeatable,
             other_keys: Some(Vec::new()),
@@ -54,7 +54,7 @@ impl InlineScripts {
             command: *command,
             context,
             user: connection.session().restricted_user(),
-            admission: Some(&self.admission),
+            pinned: Some(&self.pinned),
             is_exclusive: true,
             wants_exclusive: false,
             out_of_memory: self.is_out_of_memory,

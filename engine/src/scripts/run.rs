@@ -128,7 +128,7 @@ pub fn start<N: Node>(
         command: *command,
         context: locked.context_of(connection),
         user: connection.session().restricted_user(),
-        admission: None,
+        pinned: None,
         is_exclusive,
         wants_exclusive: retry.needs_exclusive,
         out_of_memory,
@@ -376,7 +376,7 @@ async fn run_in_task<N: Node>(
         command: *command,
         context: client.context(),
         user: client.restricted_user(),
-        admission: client.admission.as_ref(),
+        pinned: client.pinned.as_ref(),
         is_exclusive: true,
         wants_exclusive: false,
         out_of_memory,
@@ -522,7 +522,7 @@ async fn answer<N: Node>(
             client.database = context.database;
             client.protocol = protocol;
             client.now = context.now;
-            client.admission = progress.admission.clone();
+            client.pinned = progress.pinned.clone();
             unit.run_node_command(client, which, command).await
         }
         Handler::Script(_) | Handler::Container => unreachable!("a script may not call it"),

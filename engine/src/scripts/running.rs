@@ -165,7 +165,7 @@ impl<N: Node> Worker<N> {
         // The last busy script cannot end meanwhile.
         let _running = lock(&self.shared().running);
         let restrictions = &self.shared().restrictions;
-        restrictions.set(Cause::BusyForSentinels, restrictions.has(Cause::Busy));
+        restrictions.set(Cause::BusyForSentinels, restrictions.is_set(Cause::Busy));
     }
 
     /// Returns a BUSY error if the command needs stripes held by a script that has exceeded

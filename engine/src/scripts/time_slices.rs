@@ -29,7 +29,7 @@ use super::loaded::{LibraryTables, LoadedLibraries};
 use super::reports::{HELD_NS_MAX, Reports};
 use super::running::{KillState, RunningScript};
 use super::undo::Undo;
-use crate::admission::Admission;
+use crate::admission::PinnedState;
 use crate::conflicts::Progress;
 use crate::execute::CommandContext;
 use crate::frozen_clock::FrozenTime;
@@ -45,7 +45,7 @@ pub struct Request<'a> {
     /// The ACL user whose permissions apply to the script. `None` if it is unrestricted.
     pub user: Option<&'a Arc<User>>,
     /// The admission of the script's transaction, if it is in one.
-    pub admission: Option<&'a Rc<Admission>>,
+    pub pinned: Option<&'a Rc<PinnedState>>,
     /// Whether it needs no undo log, because it holds all stripes or its transaction is exclusive.
     pub is_exclusive: bool,
     /// Whether it is known to need the exclusive lock.
@@ -139,7 +139,7 @@ impl<N: Node> Worker<N> {
     /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
     /// running it. Returns `None` if it must wait for the exclusive unit.
     pub(crate) fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
-        let Request { which, command, context, user, admission, is_exclusive, .. } = request;
+        let Request { which, command, context, user, pinned, is_exclusive, .. } = request;
         let index = self.scripts_mut().free_index();
         let args = &command.args;
         let started = Ticks::now();
@@ -181,7 +181,7 @@ impl<N: Node> Worker<N> {
             // A script whose flags allow writes cannot run on a replica of the slot.
             caller.reads_replicas &=
                 reads_only || flags.is_none_or(|flags| flags.contains(FunctionFlags::NO_WRITES));
-            self.admit_under(admission.map(Rc::as_ref), *command, context.database, caller)?;
+            self.admit_under(pinned.map(Rc::as_ref), *command, context.database, caller)?;
         }
         let out_of_memory = self.admit_script(request, flags, reads_only)?;
         // The stateful libraries have one interpreter, whose state cannot be rolled back.
@@ -231,7 +231,7 @@ impl<N: Node> Worker<N> {
             first_stripes: None,
             later_slots: BTreeSet::new(),
             redirection: None,
-            admission: admission.cloned(),
+            pinned: pinned.cloned(),
             targets: Targets::BOTH,
             out_of_memory,
             slot,
@@ -345,14 +345,14 @@ impl<N: Node> Worker<N> {
         flags: Option<FunctionFlags>,
         reads_only: bool,
     ) -> Result<bool, Error> {
-        let Request { context, admission, out_of_memory, .. } = *request;
+        let Request { context, pinned, out_of_memory, .. } = *request;
         if self.is_clustered()
             && flags.is_some_and(|flags| flags.contains(FunctionFlags::NO_CLUSTER))
         {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
         // A script without flags is checked again when it first writes.
-        if admission.is_none_or(|admission| admission.writes.is_err()) {
+        if pinned.is_none_or(|pinned| pinned.writes.is_err()) {
             let flags = flags.unwrap_or(FunctionFlags::NO_WRITES);
             N::check_restrictions_of_script(self, flags, context.caller)?;
         }
@@ -408,8 +408,8 @@ impl<N: Node> Worker<N> {
         }
         match (outcome, progress.restart) {
             (None, _) => {
-                if progress.has_written && progress.admission.is_none() {
-                    progress.admission = Some(self.admission(progress.context.caller, true));
+                if progress.has_written && progress.pinned.is_none() {
+                    progress.pinned = Some(self.pin_state(progress.context.caller, true));
                 }
                 SliceOutcome::Yielded
             }

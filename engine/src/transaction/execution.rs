@@ -22,7 +22,7 @@ use ringfort_server::{ConnectionId, Role, monitor};
 use ringfort_store::{Exclusive, KeySet};
 
 use super::Contents;
-use crate::admission::{Admission, Permit};
+use crate::admission::{Permit, PinnedState};
 use crate::client::Client;
 use crate::conflicts::Progress;
 use crate::execute::CommandContext;
@@ -67,7 +67,7 @@ pub(super) struct Execution {
     /// `None` if the cluster checks must be repeated for each command.
     permit: Option<Permit>,
     /// Set if a command may check the node's state itself.
-    pub admission: Option<Rc<Admission>>,
+    pub pinned: Option<Rc<PinnedState>>,
     /// Set while its scripts can run at once, and afterwards while one of those is suspended.
     inline_scripts: Option<Box<InlineScripts>>,
     /// The database that was selected when it began.
@@ -190,7 +190,7 @@ impl Execution {
         if let Some(feed) = &mut self.feed {
             feed.lines.clear();
         }
-        client.admission = None;
+        client.pinned = None;
         client.with_session(|_, _, connection| connection.session_mut().database = self.database);
     }
 
@@ -306,9 +306,9 @@ impl Execution {
     /// Lets a transaction that has begun under its guard run scripts there.
     pub fn allow_inline_scripts(&mut self) {
         if self.contents.has_script {
-            let admission = self.admission.clone().expect("the transaction has begun");
+            let pinned = self.pinned.clone().expect("the transaction has begun");
             self.inline_scripts =
-                Some(Box::new(InlineScripts::new(admission, self.contents.is_out_of_memory)));
+                Some(Box::new(InlineScripts::new(pinned, self.contents.is_out_of_memory)));
         }
     }
 
@@ -339,7 +339,7 @@ impl Execution {
         }
         self.permit = Some(worker.admit_all(self.commands(), session.database, session.caller)?);
         if self.contents.has_script || self.contents.needs_node {
-            self.admission = Some(worker.admission(session.caller, self.contents.writes()));
+            self.pinned = Some(worker.pin_state(session.caller, self.contents.writes()));
         }
         role
     }
@@ -349,7 +349,7 @@ impl Execution {
     pub fn begin_second_part<N: Node>(&mut self, worker: &Worker<N>, caller: Caller) {
         self.now = worker.server().now().wall_ms;
         self.permit = None;
-        self.admission = Some(worker.admission(caller, false));
+        self.pinned = Some(worker.pin_state(caller, false));
     }
 
     /// Whether a watched key has changed or expired.

@@ -434,7 +434,7 @@ async fn run_unlocked<N: Node>(
         on_all_workers(&handle, |worker| holds::start(worker, Cause::Transaction, FOREVER)).await;
     }
     unit.commit();
-    client.admission = None;
+    client.pinned = None;
     let answer = node_commands::run(client.clone(), which, command).await;
     let unit = execution.unit_of(&client, lock_all(&handle).await);
     unit.note_progress(progress);
@@ -459,7 +459,7 @@ async fn run_in_task<N: Node>(
     command: OwnedCommand,
 ) -> (Unit<N>, Result<Vec<u8>, Stop>) {
     unit.client.now = execution.now;
-    unit.client.admission = execution.admission.clone();
+    unit.client.pinned = execution.pinned.clone();
     let client = unit.client.clone();
     let answer = match command.spec.handler {
         Handler::Keys(_) => {
@@ -496,7 +496,7 @@ async fn run_in_task<N: Node>(
                 execution.renew_user(&mut unit.client);
             } else if which == NodeCommand::ConfigSet {
                 let worker = client.worker.borrow();
-                execution.admission = Some(worker.admission(client.caller, false));
+                execution.pinned = Some(worker.pin_state(client.caller, false));
                 unit.client.renew_settings(&worker.keyspace().settings);
             }
             answer
