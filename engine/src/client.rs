@@ -14,7 +14,7 @@ use ringfort_core::keyspace::view::KeyspaceSettings;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
-use ringfort_server::holds::{Actions, Cause};
+use ringfort_server::holds::Actions;
 use ringfort_server::{ConnectionId, Flow, Service, WaitCause};
 use ringfort_store::number_set::NumberSet;
 
@@ -351,7 +351,7 @@ impl<N: Node> Client<N> {
 
     /// Records that the node's data may be stale for this client, if it waits for an election.
     pub(crate) fn doubt_if_unelected(&self) {
-        let is_unelected = self.worker.borrow().shared().restrictions.has(Cause::Unelected);
+        let is_unelected = self.worker.borrow().shared().restrictions.forbid(Actions::READ);
         if is_unelected && !self.caller.is_primary {
             self.doubt("This node waits for an election");
         }

@@ -1,10 +1,13 @@
 //! The interface for code that uses cold values or adds data, and need not know where those values are.
 //!
-//! The [drivers](crate::KeyAccess) see only this, and nothing of demotion, segments or the disk's state.
+//! The [drivers](crate::KeyAccess) see only this, and nothing of demotion or the disk's state. None
+//! of them depends on the tier's crate.
 
 use ringfort_resp::error::Error;
 use ringfort_server::Handle;
 use ringfort_server::conditions::until;
+// A snapshot reads whole segments, because single reads would be random I/O.
+pub use ringfort_tier::{Damaged, Extent, RecordContent, Records, SegmentList};
 
 use crate::key_access::KeyAccess;
 pub(crate) use crate::tier::{LoadedValues, ReadsFor, attempt_when_read};

@@ -8,7 +8,7 @@ use ringfort_commands::table::{Flags, Handler, Spec};
 use ringfort_net::clock::wall_clock_us;
 use ringfort_resp::Reply;
 use ringfort_server::commands::write_time;
-use ringfort_server::holds::Cause;
+use ringfort_server::holds::Actions;
 
 use crate::node::Node;
 use crate::worker::Worker;
@@ -47,7 +47,7 @@ impl<N: Node> Worker<N> {
     /// Runs `work`. If it `only_reads`, it deletes no expired key that a script may still need.
     #[inline(always)]
     pub fn sparing_expired<T>(&mut self, only_reads: bool, work: impl FnOnce(&mut Self) -> T) -> T {
-        let spares = only_reads && self.shared().restrictions.has(Cause::FrozenClock);
+        let spares = only_reads && self.shared().restrictions.forbid(Actions::EXPIRY);
         if spares {
             self.keyspace_mut().settings.spares_expired = true;
         }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use ringfort_commands::cost;
 use ringfort_core::keyspace::view::Keyspace;
 
-use ringfort_server::holds::Cause;
 use ringfort_server::{Server, tasks};
 use ringfort_store::{Hasher, LockSet, OwnedStripes};
 
@@ -87,7 +86,7 @@ impl<N: Node> Worker<N> {
         let waker = server.mailbox().waker().clone();
         keyspace.lock_set().waiter().set_interrupt(move || waker.wake());
         keyspace.settings = settings.keyspace.clone();
-        keyspace.settings.is_replica = shared.restrictions.has(Cause::Replica);
+        keyspace.settings.is_replica = shared.restrictions.is_replica();
         keyspace.tracking.set_limit(settings.tracked_keys_max);
         let pubsub = PubSub::new(Arc::clone(&shared.subscriptions), server.workers());
         let tier = shared.tier.clone().map(|tier| Box::new(WorkerTier::new(tier, &server)));

@@ -8,7 +8,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
 use ringfort_script::FunctionFlags;
 use ringfort_server::conditions::until;
-use ringfort_server::holds::{self, Actions, Cause};
+use ringfort_server::holds::{self, Actions};
 use ringfort_server::tasks::ReplyTo;
 use ringfort_server::{Flow, Role, discard_transaction};
 
@@ -43,7 +43,7 @@ impl<N: Node> Worker<N> {
 
     /// Whether this node is a replica outside a cluster.
     pub(crate) fn redirects(&self) -> bool {
-        self.shared().restrictions.has(Cause::Replica) && !self.is_clustered()
+        self.shared().restrictions.is_replica() && !self.is_clustered()
     }
 
     /// Whether a command writes, or reads data for a client that has not sent READONLY. A script

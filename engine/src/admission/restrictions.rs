@@ -21,11 +21,17 @@ impl Restrictions {
         Causes(self.causes.load(Relaxed))
     }
 
-    #[inline]
-    pub fn has(&self, cause: Cause) -> bool {
+    /// Only for the code that sets `cause`. All other code asks what is [forbidden](Self::forbid).
+    pub fn is_set(&self, cause: Cause) -> bool {
         self.causes().has(cause)
     }
 
+    #[inline]
+    pub fn is_replica(&self) -> bool {
+        self.is_set(Cause::Replica)
+    }
+
+    #[inline]
     pub fn forbid(&self, actions: Actions) -> bool {
         self.causes().forbid(actions)
     }
@@ -33,7 +39,7 @@ impl Restrictions {
     /// Returns whether the node tells its clients that it is a replica.
     pub fn shows_replica(&self) -> bool {
         let causes = self.causes();
-        causes.has(Cause::Replica) && !causes.has(Cause::Unelected)
+        causes.has(Cause::Replica) && !causes.forbid(Actions::SHOW_REPLICA)
     }
 
     pub fn set(&self, cause: Cause, is_active: bool) {
@@ -60,7 +66,11 @@ impl Restrictions {
     /// the client is to be redirected.
     #[inline]
     pub(crate) fn may_refuse(&self, spec: &Spec, session: &Session) -> bool {
-        const OF_READS: Causes = Causes::beyond(Actions::WRITE.union(Actions::LOCAL_WRITE));
+        const OF_WRITES: Actions = Actions::WRITE
+            .union(Actions::LOCAL_WRITE)
+            .union(Actions::REPLICA_CLIENT_WRITE)
+            .union(Actions::COMMIT);
+        const OF_READS: Causes = Causes::beyond(OF_WRITES);
         let Causes(bits) = self.causes();
         bits != 0
             && (bits & OF_READS.0 != 0

@@ -98,7 +98,7 @@ impl History {
 
     /// Returns whether the node is a replica. A worker follows a change later, in [`adopt_role`].
     pub fn is_replica(&self) -> bool {
-        self.restrictions.has(Cause::Replica)
+        self.restrictions.is_replica()
     }
 
     /// Returns whether the data is a complete copy of a primary's dataset at some point.
@@ -108,7 +108,7 @@ impl History {
 
     /// Returns whether this replica has applied some writes of its primary without earlier ones.
     pub fn is_inconsistent(&self) -> bool {
-        self.restrictions.has(Cause::Inconsistent)
+        self.restrictions.is_set(Cause::Inconsistent)
     }
 
     /// Returns whether this replica has evicted keys since its last full sync.

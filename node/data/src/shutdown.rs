@@ -241,7 +241,8 @@ fn has_script(worker: &Worker) -> bool {
 /// save the end of a full sync would cancel.
 fn should_close_link(worker: &Worker, how: ShutdownOn) -> bool {
     // On a writable replica, those could wait behind a script that has written.
-    let may_hang = has_script(worker) && !worker.shared().restrictions.has(Cause::ReadOnly);
+    let may_hang =
+        has_script(worker) && !worker.shared().restrictions.forbid(Actions::REPLICA_CLIENT_WRITE);
     let saves = wants_snapshot(worker, how) && !is_data_partial(worker);
     let follower = worker.node().shared.replication.follower();
     !may_hang && (follower.is_up() && stores_data(worker, how) || follower.is_following() && saves)

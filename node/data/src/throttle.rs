@@ -1,12 +1,13 @@
-//! Delays clients' writes while a replica, the AOF, a slot export, an index or the tier is behind.
-//! The rules are in [`pressure`] for replicas and the AOF, in [`backlog`] for exports, and in [`feed`]
-//! for indexes. A primary's stream waits only for an index or the tier.
+//! Delays writes while a [`Throttle`] is behind. The rules are in [`pressure`] for replicas and the
+//! AOF, in [`backlog`] for exports, and in [`feed`] for indexes.
 //!
 //! A worker checks once per iteration in which it has written, and before each write while there is
 //! any pressure or export. A delayed command has not started and holds no locks.
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 use ringfort_commands::cold;
 use ringfort_commands::table::{Command, Flags, Handler};
 use ringfort_core::keyspace::keys::Caller;
@@ -16,6 +17,7 @@ use ringfort_links::pressure;
 use ringfort_migration::backlog;
 use ringfort_replication::throttle::Pressure;
 use ringfort_server::conditions::{Signal, until_or_deadline, wake_all};
+use ringfort_server::holds::{Actions, Throttle};
 use ringfort_server::{ConnectionId, Flow, Service, Wait};
 
 use crate::search::feed;
@@ -27,18 +29,10 @@ const STALL_CHECK_US: u64 = 100_000;
 /// One worker's state of the throttle.
 #[derive(Default)]
 pub struct WriteThrottle {
-    /// For each [`Cause`] that delays connections, the signal that resumes them.
-    relief: [Option<Signal>; 3],
+    /// For each [`Throttle`] that delays connections, the signal that resumes them.
+    relief: [Option<Signal>; Throttle::ALL.len()],
     /// How often an export has caught up or ended.
     export_steps: u64,
-}
-
-#[derive(Clone, Copy)]
-enum Cause {
-    /// A replica or the AOF, which delays all writes.
-    LogReader,
-    Export,
-    Tier,
 }
 
 /// Makes the connection wait if its command must be delayed. Returns `None` if it may proceed.
@@ -58,34 +52,64 @@ pub fn delay_write(
     if session.caller.is_primary && !worker.node().shared.replication.follower().is_following() {
         return None;
     }
-    if !session.caller.is_primary {
+    let action = if session.caller.is_primary { Actions::STREAM } else { Actions::CHANGE };
+    if action == Actions::CHANGE {
         // With one worker, writes would otherwise be published only once per iteration.
         worker.publish_propagated();
-        if session.runs_any(command, |it| worker.may_write(it) && backlog::delays(worker, it)) {
-            return Some(wait_for(worker, index, Cause::Export));
+    }
+    let mut throttles = Throttle::ALL.into_iter().filter(|throttle| throttle.delays(action));
+    let relief =
+        throttles.find_map(|throttle| relief_if_behind(worker, throttle, connection, command))?;
+    Some(worker.server_mut().suspend(index, Wait::Backlog, relief))
+}
+
+/// Returns what `command` must wait for, if `throttle` is behind with writes like it.
+fn relief_if_behind(
+    worker: &mut Worker,
+    throttle: Throttle,
+    connection: &Connection,
+    command: &Command,
+) -> Option<LocalBoxFuture<'static, ()>> {
+    let session = connection.session();
+    match throttle {
+        Throttle::Export => {
+            if !session.runs_any(command, |it| worker.may_write(it) && backlog::delays(worker, it))
+            {
+                return None;
+            }
+            let steps = worker.node().throttle.export_steps;
+            Some(shared_relief(worker, throttle, move |worker| wait_for_export(worker, steps)))
         }
-        if worker.node().replication.is_pressured() && pressure::update(worker) == Pressure::Full {
+        Throttle::LogReader => {
+            if !worker.node().replication.is_pressured()
+                || pressure::update(worker) != Pressure::Full
+            {
+                return None;
+            }
             worker.node().shared.replication.counters().throttled_writes.fetch_add(1, Relaxed);
-            return Some(wait_for(worker, index, Cause::LogReader));
+            Some(shared_relief(worker, throttle, async |worker| {
+                pressure::wait_for_relief(&worker).await
+            }))
+        }
+        Throttle::Index if worker.node().search.is_behind => {
+            Some(feed::delay(worker, connection, command)?.boxed_local())
+        }
+        Throttle::Index => None,
+        Throttle::Tier => {
+            let is_behind = worker.tier().is_some_and(|tier| waits_for(tier, session.caller));
+            if !is_behind || !session.runs_any(command, needs_memory) {
+                return None;
+            }
+            Some(shared_relief(worker, throttle, wait_for_tier))
         }
     }
-    if worker.node().search.is_behind
-        && let Some(room) = feed::delay(worker, connection, command)
-    {
-        return Some(worker.server_mut().suspend(index, Wait::Backlog, room));
-    }
-    // Deleting keys needs no memory, but any write that loads a value does.
-    let adds_data = |it: &Command| {
-        it.spec.flags.contains(Flags::DENYOOM)
-            || matches!(it.spec.handler, Handler::Script(_))
-            || cold::value_keys(it).next().is_some()
-    };
-    if worker.tier().is_some_and(|tier| waits_for(tier, session.caller))
-        && session.runs_any(command, adds_data)
-    {
-        return Some(wait_for(worker, index, Cause::Tier));
-    }
-    None
+}
+
+/// Deleting keys needs no memory, but any write that loads a value does.
+fn needs_memory(command: &Command) -> bool {
+    command.spec.flags.contains(Flags::DENYOOM)
+        || matches!(command.spec.handler, Handler::Script(_))
+        || cold::value_keys(command).next().is_some()
 }
 
 /// Whether `caller` waits for the tier. A client gets an error instead while the disk fails.
@@ -93,36 +117,42 @@ fn waits_for(tier: &WorkerTier, caller: Caller) -> bool {
     tier.is_behind() && (caller.is_primary || tier.check_disk().is_ok())
 }
 
-/// Suspends a connection. One task watches each cause, however many connections it delays.
-fn wait_for(worker: &mut Worker, index: ConnectionId, cause: Cause) -> Flow {
-    let signal = &mut worker.node_mut().throttle.relief[cause as usize];
+/// Returns the end of `throttle`'s wait. One task does the `waiting`, however many connections are
+/// delayed.
+fn shared_relief<F: Future<Output = ()> + 'static>(
+    worker: &mut Worker,
+    throttle: Throttle,
+    waiting: impl FnOnce(WorkerHandle) -> F,
+) -> LocalBoxFuture<'static, ()> {
+    let signal = &mut worker.node_mut().throttle.relief[throttle as usize];
     let is_first = signal.is_none();
     let relief = signal.get_or_insert_default().next();
     if is_first {
-        let task = watch(worker.server().handle(), cause, worker.node().throttle.export_steps);
-        worker.server_mut().spawn(task);
+        let handle = worker.server().handle();
+        let waiting = waiting(handle.clone());
+        worker.server_mut().spawn(async move {
+            waiting.await;
+            let signal = handle.borrow_mut().node_mut().throttle.relief[throttle as usize].take();
+            signal.expect("only this task ends the wait").raise();
+        });
     }
-    worker.server_mut().suspend(index, Wait::Backlog, relief)
+    relief.boxed_local()
 }
 
-async fn watch(worker: WorkerHandle, cause: Cause, export_steps: u64) {
+/// Waits until an export has made progress since it had made `steps`.
+async fn wait_for_export(worker: WorkerHandle, steps: u64) {
+    // The worker that sends the full queue may be idle.
+    wake_all(&mut *worker.borrow_mut());
+    wait_briefly(&worker, move |worker| worker.node().throttle.export_steps != steps).await;
+}
+
+async fn wait_for_tier(worker: WorkerHandle) {
+    wait_briefly(&worker, |worker| !worker.is_short_of_room()).await;
+}
+
+async fn wait_briefly(worker: &WorkerHandle, condition: impl Fn(&mut Worker) -> bool + 'static) {
     let deadline_us = worker.borrow().server().now().mono_us + STALL_CHECK_US;
-    match cause {
-        Cause::LogReader => pressure::wait_for_relief(&worker).await,
-        Cause::Export => {
-            // The worker that sends the full queue may be idle.
-            wake_all(&mut *worker.borrow_mut());
-            let has_moved =
-                move |worker: &mut Worker| worker.node().throttle.export_steps != export_steps;
-            until_or_deadline(&worker, deadline_us, has_moved).await;
-        }
-        Cause::Tier => {
-            let has_room = |worker: &mut Worker| !worker.is_short_of_room();
-            until_or_deadline(&worker, deadline_us, has_room).await;
-        }
-    }
-    let relief = worker.borrow_mut().node_mut().throttle.relief[cause as usize].take();
-    relief.expect("only this task ends the wait").raise();
+    until_or_deadline(worker, deadline_us, condition).await;
 }
 
 /// Resumes the writers that an export has delayed. They wait again if it is still behind.

@@ -126,7 +126,7 @@ fn update<T>(cx: &mut impl Context, input: impl FnOnce(&mut Restart) -> T) -> Op
         cx.post_all(move |cx| holds::start(cx, Cause::Restart, until_ms));
     }
     let is_outranked = status == RestartStatus::Outranked;
-    if is_outranked == shared.history.restrictions.has(Cause::Outranked) {
+    if is_outranked == shared.history.restrictions.is_set(Cause::Outranked) {
         return Some(result);
     }
     shared.history.restrictions.set(Cause::Outranked, is_outranked);

@@ -17,7 +17,7 @@ use ringfort_replication::synchronous::{Address, Machine};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_server::Handle;
 use ringfort_server::conditions::until_on;
-use ringfort_server::holds::{self, Cause, FOREVER};
+use ringfort_server::holds::{self, Actions, Cause, FOREVER};
 use ringfort_server::tasks::{on_all_workers, on_worker};
 use ringfort_store::Database;
 
@@ -225,7 +225,7 @@ pub(super) async fn follow_locked<C: Context>(
     let shared = Arc::clone(&cx.borrow().replication().shared);
     // A candidate reports its primary's address as soon as it shows as a replica. Set the address
     // first, or clients would see an outdated one.
-    if shared.history.restrictions.has(Cause::Unelected) {
+    if shared.history.restrictions.forbid(Actions::SHOW_REPLICA) {
         close_link(cx).await;
         shared.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
     }

@@ -7,7 +7,7 @@ use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};
 use crate::role::operations::Role;
 use crate::role::service::{Flow, ServiceEvent};
-pub use crate::state::holds::{Actions, Cause, Causes, Holds};
+pub use crate::state::holds::{Actions, Cause, Causes, Holds, Throttle};
 
 /// The end of a hold that has no time limit.
 pub const FOREVER: u64 = u64::MAX;

@@ -3,7 +3,7 @@
 //! each cause forbids. Code that is about to perform an action asks [`Causes::forbidding`].
 //!
 //! The holds of a worker ([`Holds`]) make an action wait. Those of the whole node, which the engine
-//! keeps, make a command fail.
+//! keeps, make a command fail. A [`Throttle`] makes single writes wait, depending on their keys.
 
 use ringfort_commands::table::{Flags, Handler, NodeCommand, SessionCommand, Spec};
 
@@ -68,6 +68,14 @@ bitflags::bitflags! {
         const SENTINEL_PING = 1 << 25;
         /// Keeping the node's own work waiting for a script or transaction that has not written.
         const DELAY = 1 << 26;
+        /// Promising the other members of a synchronous shard to store their writes.
+        const PERSIST = 1 << 27;
+        /// Waiting for a quorum to confirm a write.
+        const COMMIT = 1 << 28;
+        /// Telling clients that the node is a replica.
+        const SHOW_REPLICA = 1 << 29;
+        /// A write on a replica that comes from one of its clients.
+        const REPLICA_CLIENT_WRITE = 1 << 30;
 
         /// The actions that every pause of clients forbids.
         const WRITES = Self::CHANGE.bits() | Self::EXPIRY.bits();
@@ -104,15 +112,15 @@ macro_rules! causes {
 causes! {
     // The holds of the node, in the order in which Redis chooses among their errors.
     /// The last snapshot could not be saved (`stop-writes-on-bgsave-error`).
-    Unsaved => [WRITE, PING];
+    Unsaved => [WRITE, PING, PERSIST];
     /// The AOF cannot be written or synced.
-    Unwritten => [WRITE, PING];
+    Unwritten => [WRITE, PING, PERSIST];
     /// Fewer replicas are up to date than `min-replicas-to-write` requires.
     FewReplicas => [WRITE];
     /// A synchronous primary could not commit a write.
-    NoQuorum => [WRITE];
+    NoQuorum => [WRITE, COMMIT];
     /// The node is a read-only replica.
-    ReadOnly => [WRITE];
+    ReadOnly => [WRITE, REPLICA_CLIENT_WRITE];
     /// A replica's data is not a state that its primary has had.
     Inconsistent => [FRESH_DATA];
     /// A primary has restarted with less data than a replica, which the sentinels are to promote.
@@ -124,7 +132,7 @@ causes! {
     AsyncLoading => [FINAL_DATA];
     /// The node was told to be a synchronous primary, and presents itself as one, but has yet to
     /// win its election.
-    Unelected => [READS, WRITE, SLOT_TRANSFER, SLOT_CHANGE];
+    Unelected => [READS, WRITE, SLOT_TRANSFER, SLOT_CHANGE, SHOW_REPLICA];
     /// The node is a replica, so it must notice its clients' writes, and may redirect them.
     Replica => [];
     /// The node is a replica in a synchronous shard, whose data must match its log.
@@ -178,6 +186,34 @@ causes! {
     FrozenDataset => [STREAM, STREAM_INTAKE];
     /// The AOF fails or lags, so the primary's writes would only accumulate in memory.
     AofBehind => [STREAM_INTAKE];
+}
+
+/// A consumer of writes that can fall behind. Unlike a hold, it has no start and end: each write asks
+/// whether it would add to a full queue. Writes are checked in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Throttle {
+    /// The target of a slot migration, for writes to those slots.
+    Export,
+    /// A replica or the AOF, for all writes.
+    LogReader,
+    /// A search index, for writes to its documents.
+    Index,
+    /// The tier's disk, for writes that need memory.
+    Tier,
+}
+
+impl Throttle {
+    pub const ALL: [Throttle; 4] =
+        [Throttle::Export, Throttle::LogReader, Throttle::Index, Throttle::Tier];
+
+    pub fn delays(self, actions: Actions) -> bool {
+        let delayed = match self {
+            // A replica exports nothing, and must not hold up its primary for a replica of its own.
+            Throttle::Export | Throttle::LogReader => Actions::CHANGE,
+            Throttle::Index | Throttle::Tier => Actions::CHANGE | Actions::STREAM,
+        };
+        delayed.intersects(actions)
+    }
 }
 
 impl Actions {

@@ -13,7 +13,7 @@ use ringfort_persistence::snapshot::begin_log;
 use ringfort_persistence::stored::StartupData;
 use ringfort_replication::synchronous::{Action, Facts, Machine, State, Term};
 use ringfort_server::Handle;
-use ringfort_server::holds::{Actions, Cause};
+use ringfort_server::holds::Actions;
 use ringfort_server::tasks::{blocking_io, on_all_workers, on_worker, sleep_ms};
 
 use crate::link::update_follower;
@@ -111,8 +111,7 @@ pub fn with_facts<T>(cx: &impl Context, inspect: impl FnOnce(&mut Machine, &Fact
         may_lead: cx.is_confirmed_primary(),
         is_in_cluster: cx.config().cluster.cluster_enabled,
         is_alone_in_cluster_shard: cx.is_alone_in_cluster_shard(),
-        can_write: !history.restrictions.has(Cause::Unsaved)
-            && !history.restrictions.has(Cause::Unwritten),
+        can_write: !history.restrictions.forbid(Actions::PERSIST),
         is_sending_snapshot,
         is_receiving_snapshot,
         has_link_failed,

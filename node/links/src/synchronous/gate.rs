@@ -16,7 +16,7 @@ use ringfort_net::Token;
 use ringfort_replication::barrier::Until;
 use ringfort_resp::ReplyFrame;
 use ringfort_resp::slot::{Slot, slot_of};
-use ringfort_server::holds::Cause;
+use ringfort_server::holds::Actions;
 use ringfort_server::{Connection, ConnectionId, Unblock, Wait};
 
 use crate::ack::request_acks;
@@ -315,7 +315,7 @@ fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
     }
     // If another worker has the index locked, the read waits for the whole log instead. Without a
     // quorum that wait would fail, so the worker then waits for the lock.
-    let waits = shared.history.restrictions.has(Cause::NoQuorum);
+    let waits = shared.history.restrictions.forbid(Actions::COMMIT);
     let offset = commit.with_pending(log, waits, |pending| match scope {
         Scope::Slots => slots.iter().map(|slot| pending.of_slot(*slot)).max().unwrap_or(0),
         _ => pending.of_any_slot(),

@@ -60,7 +60,7 @@ pub fn refusal(cx: &impl Context) -> Error {
 
 /// Learns from a sentinel's hello message which node it regards as the primary.
 pub(crate) fn note_hello(cx: &impl Context, hello: &Hello) {
-    if cx.history().restrictions.has(Cause::LooksFailed) {
+    if cx.history().restrictions.is_set(Cause::LooksFailed) {
         let mut machine = cx.replication().shared.synchronous.machine();
         machine.handle_hello(&Address::new(&hello.primary_host, hello.primary_port));
         cx.history().restrictions.look_failed(machine.looks_failed_until_ms());

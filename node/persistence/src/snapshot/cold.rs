@@ -7,12 +7,13 @@
 //! own.
 
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_engine::cold::{Read, ReadAhead, Reads};
+use ringfort_engine::cold::{
+    Damaged, Extent, Read, ReadAhead, Reads, RecordContent, Records, SegmentList,
+};
 use ringfort_resp::error::Error;
 use ringfort_store::SnapshotPart;
 use ringfort_store::cold::CapturedCold;
 use ringfort_store::rdb::DecodeContext;
-use ringfort_tier::{Extent, RecordContent, Records, SegmentList};
 
 /// The sweep pauses while this many cold entries wait for their reads to start.
 const UNREAD_MAX: usize = 1024;
@@ -173,7 +174,7 @@ impl Parts {
         entry: &CapturedCold,
         content: &RecordContent,
         context: &DecodeContext,
-    ) -> Result<(), ringfort_tier::Damaged> {
+    ) -> Result<(), Damaged> {
         let found = self.list.iter().position(|part| part.database == entry.database);
         let index = found.unwrap_or_else(|| {
             self.list.push(SnapshotPart { database: entry.database, ..SnapshotPart::default() });

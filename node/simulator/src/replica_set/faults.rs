@@ -125,7 +125,7 @@ impl Run {
         drop(follower);
         if node.is_failing_over() {
             self.administer(host, "FAILOVER ABORT");
-        } else if shared.engine.restrictions.has(Cause::Unsaved) {
+        } else if shared.engine.restrictions.is_set(Cause::Unsaved) {
             // As in Redis, a failed save is not retried until a save point has enough changes.
             self.administer(host, "BGSAVE");
         } else if followed != parent.map(port_of) {
@@ -137,7 +137,7 @@ impl Run {
             let is_caught_up = is_up && node.position() == primary.position();
             let is_stored = !shared.config.current().persistence.appendonly
                 || shared.persistence.aof().synced().is_some();
-            let has_quorum = !shared.engine.restrictions.has(Cause::NoQuorum);
+            let has_quorum = !shared.engine.restrictions.is_set(Cause::NoQuorum);
             let is_repaired = (parent.is_none() || is_caught_up) && has_quorum;
             return is_repaired && is_stored && self.check_data(host);
         }

@@ -18,7 +18,7 @@ use ringfort_engine::locks::all_stripes;
 use ringfort_queries::Call;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
-use ringfort_server::holds::Cause;
+use ringfort_server::holds::Actions;
 use ringfort_server::http::{Description, IndexSummary, Observer};
 use ringfort_server::info::{self, human};
 use ringfort_server::tasks::{Steps, call_on};
@@ -482,7 +482,7 @@ impl Info<'_> {
             "claim_waits": summary.total(|worker| worker.stats.lock_waits),
             "whole_node_locks": summary.node_locks.values().sum::<u64>(),
             "long_commands": summary.total(|worker| worker.stats.long_commands),
-            "script_busy": u8::from(self.worker.shared().restrictions.has(Cause::Busy)),
+            "script_busy": u8::from(self.worker.shared().restrictions.forbid(Actions::SCRIPT_KEYS)),
             "multi_shard_commands": summary.total(|worker| worker.stats.transactions),
             "ring_rounds": summary.total(|worker| worker.server.iterations),
             "ring_enters": summary.total(|worker| worker.enters),
