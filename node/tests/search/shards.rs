@@ -218,16 +218,15 @@ fn a_backend_that_was_used_elsewhere_gets_the_indexes() {
     let mut spare = Node::ringfort(4);
     run(&mut live.connect(), INDEX);
     write(&mut live.connect(), 0..10);
-    for line in [INDEX, "FLUSHALL", "FT.CREATE i SCHEMA x TAG", "FT.CREATE trial SCHEMA x TAG"] {
+    for line in [INDEX, "FLUSHALL", "FT.CREATE trial SCHEMA x TAG"] {
         run(&mut spare.connect(), line);
     }
     let proxy = proxy_for_servers(&[&live, &spare], &[]);
     assert_eq!(count(&mut proxy.connect(), "common"), 10);
     assert_eq!(run(&mut live.connect(), "FT._LIST").texts(), ["i", "trial"]);
     assert!(live.wait_for_log("Another node has created the index \"trial\""));
-    assert!(spare.wait_for_log("Another node has changed the index \"i\""));
-    assert!(spare.wait_for_log("its index \"i\" was defined as SCHEMA x TAG."));
-    assert!(!live.log().contains("have replaced conflicting ones"));
+    assert!(spare.wait_for_log("Another node has created the index \"i\""));
+    assert!(!live.log().contains("dropped or replaced"));
 }
 
 /// Regression: a server with more keys must not replace the index of those that it joins.
@@ -273,6 +272,7 @@ fn a_backend_that_has_missed_a_drop_does_not_bring_the_index_back() {
     assert_eq!(nodes[1].info("search_number_of_indexes"), "1");
     assert_eq!(run(&mut proxy.connect(), "FT._LIST").to_string(), "[]");
     assert!(nodes[1].wait_for_log("Another node has dropped the index \"i\""));
+    assert!(nodes[1].wait_for_log("define it again with: FT.CREATE i "));
     assert_eq!(nodes[1].info("search_number_of_indexes"), "0");
 }
 

@@ -1,14 +1,14 @@
-//! Decides between the shards' unrelated indexes or aliases of one name.
+//! Reports the indexes and aliases of one name that are not versions of each other.
 //!
-//! Nothing tells a server that has joined from the fleet that it has joined. So one definition
-//! replaces another only if it clearly prevails. Otherwise the name is **disputed**: coordinators
-//! refuse to use it until a client has chosen. All other names keep working.
+//! Nothing tells a server that has joined from the fleet that it has joined, so neither definition
+//! may replace the other. The name is **disputed** instead: coordinators refuse to use it until a
+//! client has chosen. All other names keep working. A node without slots answers no part of a query,
+//! so it takes no part in a dispute.
 //!
 //! Each shard keeps its own definition of a disputed index, under a common stamp and lineage. So
 //! no index is lost, and the dispute also ends when the other shards have left. A disputed alias
 //! is the same on all shards, and remains disputed until it is changed.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_resp::error::Error;
@@ -21,7 +21,7 @@ use super::{Catalog, Entry, Outcome};
 use crate::schema::Definition;
 use crate::words::shown;
 
-/// The names that [`settle`] could not decide.
+/// The names that [`find`] has found in dispute.
 #[derive(Default)]
 pub(super) struct Disputes {
     items: BTreeSet<Item>,
@@ -39,34 +39,27 @@ struct Claim<'a> {
 /// Claims that are versions of one item. There is at least one.
 struct Side<'a>(Vec<Claim<'a>>);
 
-/// Ordered by the first field that differs.
-#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Support {
-    shards_with_keys: usize,
-    keys: u64,
-    shards_with_slots: usize,
-}
-
-/// Removes from `shards` the items that lose to another of their name, so that a merge takes that.
-pub(super) fn settle(shards: &mut [Shard]) -> Disputes {
+/// Finds the disputes. It leaves only one side of each in `shards`, because a merge needs one item
+/// per name. [`Disputes::variant`] gives the other shards their indexes back.
+pub(super) fn find(shards: &mut [Shard]) -> Disputes {
     let dropped = dropped_lineages(shards);
     let mut names = BTreeSet::new();
     for Shard { catalog, .. } in shards.iter() {
         names.extend(catalog.indexes.keys().chain(catalog.aliases.keys()));
     }
     let mut disputes = Disputes::default();
-    let mut losers = Vec::new();
+    let mut left_out = Vec::new();
     for name in names {
         let claims: Vec<_> = shards
             .iter()
             .filter_map(|shard| Claim::of(shard, name))
             .filter(|claim| claim.lineage.is_none_or(|lineage| !dropped.contains(&lineage.id)))
             .collect();
-        for side in disputes.decide(name, claims, shards) {
-            losers.extend(side.0.into_iter().map(|claim| (claim.shard.position, claim.item)));
+        for side in disputes.record(name, claims, shards) {
+            left_out.extend(side.0.into_iter().map(|claim| (claim.shard.position, claim.item)));
         }
     }
-    for (position, item) in losers {
+    for (position, item) in left_out {
         for shard in shards.iter_mut().filter(|shard| shard.position == position) {
             shard.catalog.indexes.remove_mut(item.text());
             shard.catalog.aliases.remove_mut(item.text());
@@ -126,53 +119,27 @@ impl Side<'_> {
         self.0[0].item.kind == ItemKind::Index
     }
 
-    fn support(&self) -> Support {
-        let mut support = Support::default();
-        for Claim { shard, .. } in &self.0 {
-            support.shards_with_keys += usize::from(shard.keys() > 0);
-            support.keys += shard.keys();
-            support.shards_with_slots += usize::from(shard.owns_slots());
-        }
-        support
-    }
-
-    /// Whether it may replace `other`, which has no more support. While a name `is_disputed`, new
-    /// shards get one side's definition, and must not decide the dispute by that.
-    fn prevails(&self, other: &Side, is_disputed: bool) -> bool {
-        let own = self.support();
-        let rival = other.support();
-        if rival.keys == 0 && own.shards_with_slots >= rival.shards_with_slots {
-            return true;
-        }
-        let has_majority = own.shards_with_keys > rival.shards_with_keys && own.keys > rival.keys;
-        let includes_all = other.0.iter().all(|claim| {
-            let mut definitions = self.0.iter().filter_map(Claim::definition);
-            claim.definition().is_some_and(|other| definitions.any(|own| own.includes(other)))
-        });
-        !is_disputed && (has_majority || includes_all)
+    fn owns_slots(&self) -> bool {
+        self.0.iter().any(|claim| claim.shard.owns_slots())
     }
 }
 
 impl Disputes {
-    /// Returns the sides whose items must be left out of the merge.
-    fn decide<'a>(
+    /// Records any dispute about `name`, and returns the sides that must be left out of the merge.
+    fn record<'a>(
         &mut self,
         name: &str,
         claims: Vec<Claim<'a>>,
         shards: &[Shard],
     ) -> Vec<Side<'a>> {
-        let is_disputed = claims.iter().any(Claim::is_disputed_index);
         let mut sides = into_sides(claims, shards);
         if sides.len() < 2 {
             return Vec::new();
         }
-        sides.cold_sort_by_key(|side| Reverse(side.support()));
-        let mut parties: Vec<usize> = vec![0];
-        parties.extend((1..sides.len()).filter(|at| !sides[0].prevails(&sides[*at], is_disputed)));
-        // An alias is easier to add again than an index.
-        parties.cold_sort_by_key(|at| !sides[*at].is_index());
-        for at in &parties[1..] {
-            let rival = &sides[*at];
+        // The first side enters the merge. An alias is easier to add again than an index.
+        sides.cold_sort_by_key(|side| (!side.owns_slots(), !side.is_index()));
+        sides.remove(0);
+        for rival in sides.iter().filter(|side| side.owns_slots()) {
             self.items.insert(Item::new(rival.0[0].item.kind, name));
             for claim in &rival.0 {
                 if let Some(entry) = claim.entry() {
@@ -180,7 +147,6 @@ impl Disputes {
                 }
             }
         }
-        sides.remove(parties[0]);
         sides
     }
 
@@ -225,50 +191,18 @@ fn into_sides<'a>(claims: Vec<Claim<'a>>, shards: &[Shard]) -> Vec<Side<'a>> {
 }
 
 impl Catalog {
-    /// Adds the synonyms and dictionary words that `other` has under unrelated or `united`
-    /// lineages, unless those are `dropped`.
-    pub(super) fn add_words_of(
-        &mut self,
-        other: &Catalog,
-        dropped: &BTreeSet<u64>,
-        united: &BTreeSet<u64>,
-    ) {
-        for item in other.items() {
-            let id = other.lineages.get(&item).map(|lineage| lineage.id);
-            let own_id = self.lineages.get(&item).map(|lineage| lineage.id);
-            let is_related = id.is_some_and(|id| {
-                own_id == Some(id) && !united.contains(&id) || dropped.contains(&id)
-            });
-            if is_related || !self.has(&item) || self.disputed.contains(&item) {
-                continue;
-            }
-            let has_grown = match item.kind {
-                ItemKind::Index => self.add_synonyms_of(&other.indexes[item.text()]),
-                ItemKind::Alias => false,
-                ItemKind::Dictionary => {
-                    let words = self.dictionaries.get_mut(&item.name).expect("it has the item");
-                    let len_before = words.size();
-                    other.dictionaries[&item.name].iter().for_each(|word| words.insert(word));
-                    words.size() > len_before
-                }
-            };
-            if has_grown {
-                self.count_change(&item);
+    /// Returns the indexes of `before` that this catalog has dropped or replaced, each as the command
+    /// that creates it. A shard logs them, because no client of its own has asked for that.
+    pub fn lost_definitions(&self, before: &Catalog) -> Vec<String> {
+        let mut commands = Vec::new();
+        for earlier in before.definitions() {
+            if !self.definition(&earlier.name).is_some_and(|own| own.includes(earlier)) {
+                let words = earlier.words.iter().map(|word| quoted_if_needed(word));
+                let name = quoted_if_needed(earlier.name.as_bytes());
+                commands.push(format!("FT.CREATE {name} {}", Vec::from_iter(words).join(" ")));
             }
         }
-    }
-
-    /// Returns whether any synonym was new.
-    fn add_synonyms_of(&mut self, other: &Entry) -> bool {
-        let own = self.indexes.get_mut(&other.definition.name).expect("it has the index");
-        if !own.definition.includes(&other.definition) {
-            return false;
-        }
-        let bytes_before = own.synonyms.memory_bytes();
-        for (group, words) in other.synonyms.by_group() {
-            words.iter().for_each(|word| own.synonyms.add(group, word));
-        }
-        own.synonyms.memory_bytes() > bytes_before
+        commands
     }
 
     /// Whether the shards may have different definitions of an index, although their stamps agree.
@@ -315,5 +249,15 @@ impl Catalog {
         };
         let name = shown(&item.name);
         Error::text(format!("ERR the shards have different definitions of {name:?}. {remedy}"))
+    }
+}
+
+/// Returns an argument as redis-cli reads it.
+fn quoted_if_needed(word: &[u8]) -> String {
+    let escaped = word.escape_ascii().to_string();
+    if word.is_empty() || escaped.contains([' ', '\\']) {
+        format!("\"{escaped}\"")
+    } else {
+        escaped
     }
 }

@@ -1,16 +1,15 @@
 //! Everything that is defined for search, and the commands that change it.
 
 mod conflicts;
-mod copies;
 mod encoding;
 pub mod installation;
-mod losses;
 pub mod merge;
 pub mod recent;
 pub mod recipients;
 pub mod reconcile;
 pub mod share_record;
 mod synonyms;
+mod union;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use super::recent::SharedChange;
 use super::recipients::{
     Recipients, dropped_lineages, forget_foreign_drops, infer_forgotten_drops,
 };
-use super::{Catalog, Stamp, copies};
+use super::{Catalog, Stamp};
 
 /// A shard's reply to _FT.CATALOG.
 pub struct Report {
@@ -40,10 +40,6 @@ pub(super) struct Shard<'a> {
 impl Shard<'_> {
     pub fn owns_slots(&self) -> bool {
         self.weight > 0
-    }
-
-    pub fn keys(&self) -> u64 {
-        self.weight.saturating_sub(1)
     }
 }
 
@@ -192,9 +188,8 @@ fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
     infer_forgotten_drops(&mut shards);
     forget_foreign_drops(&mut shards);
     let dropped = dropped_lineages(&shards);
-    let united = copies::settle(&mut shards);
     let disputes = match format {
-        Format::Disputes => conflicts::settle(&mut shards),
+        Format::Disputes => conflicts::find(&mut shards),
         _ => Disputes::default(),
     };
     let catalogs: Vec<_> = shards.iter().map(|shard| &shard.catalog).collect();
@@ -202,9 +197,7 @@ fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
     let addresses = shards.iter().filter_map(|shard| shard.address).map(str::to_owned);
     merged.recipients.add(&Recipients::of(&addresses.collect()));
     disputes.mark(&mut merged);
-    for shard in reported.iter().filter(|shard| shard.owns_slots()) {
-        merged.add_words_of(&shard.catalog, &dropped, &united);
-    }
+    merged.unite_words(reported, &dropped);
     merged.share(seed);
     // Reusing the stamp spares the shards that are up to date an installation.
     let is_up_to_date = |shard: &Shard| {

@@ -78,18 +78,6 @@ impl Synonyms {
         self.words_by_group.iter()
     }
 
-    /// Counts the members of its groups that are not in the same group of `other`.
-    pub fn count_missing_from(&self, other: &Synonyms) -> usize {
-        let mut count = 0;
-        for (group, words) in self.by_group() {
-            count += match other.words_by_group.get(group) {
-                Some(kept) => words.iter().filter(|word| !kept.contains(word)).count(),
-                None => words.size(),
-            };
-        }
-        count
-    }
-
     /// Returns the total size of the groups that contain `word`.
     pub fn count_of(&self, word: &[u8]) -> usize {
         self.groups_of(word).map(WordSet::size).sum()

@@ -88,6 +88,11 @@ fn has_field(catalog: &Catalog, index: &str, field: &str) -> bool {
     entry.is_ok_and(|entry| entry.definition.field_named(field.as_bytes()).is_some())
 }
 
+/// Whether the shards keep different definitions of an index.
+fn has_dispute(catalog: &Catalog) -> bool {
+    (0..NAMES).any(|name| catalog.check_undisputed(format!("i{name}").as_bytes()).is_err())
+}
+
 impl Fleet {
     fn new() -> Fleet {
         Fleet {
@@ -112,13 +117,13 @@ impl Fleet {
         let report = |node: &usize| Report::new(&self.catalogs[*node], KEYS[*node]);
         let reports: Vec<_> = self.members.iter().map(report).collect();
         let reconciled = reconcile(&reports, seed).unwrap();
-        let encoded = reconciled.encoded_for(0);
-        let catalog = Catalog::decode(encoded).unwrap();
-        let messages = self.members.iter().zip(&reconciled.stamps).map(|(node, stamp)| Message {
-            node: *node,
-            command: Installation::replacing(*stamp).command(Payload::Catalog(encoded)),
-        });
-        let messages = messages.collect();
+        let catalog = Catalog::decode(reconciled.encoded_for(0)).unwrap();
+        let mut messages = Vec::new();
+        for (position, node) in self.members.iter().enumerate() {
+            let installation = Installation::replacing(reconciled.stamps[position]);
+            let command = installation.command(Payload::Catalog(reconciled.encoded_for(position)));
+            messages.push(Message { node: *node, command });
+        }
         (catalog, messages)
     }
 
@@ -140,6 +145,9 @@ impl Fleet {
                 // As on a replica.
                 let record = share_record::command(seed);
                 own.change(&record.args().iter().collect::<Vec<_>>(), &Origin::Trusted).unwrap();
+                if has_dispute(own) {
+                    return;
+                }
                 assert!(own.is_shared(), "node {node} has an item without a lineage");
                 let expected = self.changed.get(&own.stamp());
                 assert_eq!(
@@ -264,7 +272,14 @@ proptest! {
             let (merged, _) = fleet.read_catalogs();
             fleet.check(&merged);
         }
+        // The remedy for a dispute.
+        for name in 0..NAMES {
+            if fleet.settle().check_undisputed(format!("i{name}").as_bytes()).is_err() {
+                fleet.run(Event::Drop { name });
+            }
+        }
         let settled = fleet.settle();
+        fleet.check(&settled);
         for node in &fleet.members {
             assert_eq!(fleet.catalogs[*node].encode(), settled.encode(), "node {node}");
         }
@@ -362,7 +377,10 @@ fn what_a_node_has_done_alone_does_not_replace_the_changes_of_the_fleet() {
     ] {
         assert!(change(&mut returned, line), "{line}");
     }
-    assert!(has_field(&merged(&[(&live, Some(9)), (&returned, Some(0))]), "current", "own"));
+    assert!(has_field(&merged(&[(&live, Some(9)), (&returned, None)]), "current", "own"));
+    let with_slots = merged(&[(&live, Some(9)), (&returned, Some(0))]);
+    assert!(has_field(&with_slots, "a", "own"));
+    assert!(with_slots.check_undisputed(b"a").is_err());
 }
 
 #[test]

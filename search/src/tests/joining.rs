@@ -93,56 +93,27 @@ fn only_the_name_with_two_definitions_is_disputed_and_each_shard_keeps_its_own()
 }
 
 #[test]
-fn a_definition_prevails_over_that_of_a_server_without_keys_or_of_a_smaller_minority() {
-    let mut servers = [server("a:1", 5, &[OWN]), server("b:1", 0, &[FOREIGN])];
-    join(&mut servers);
-    assert!(servers[1].has_field("i", "own") && !servers[1].is_disputed("i"));
-
-    let mut servers =
-        [server("a:1", 5, &[OWN]), server("b:1", 5, &[OWN]), server("c:1", 9, &[FOREIGN])];
-    join(&mut servers);
-    assert!(servers[2].has_field("i", "own") && !servers[2].is_disputed("i"));
-}
-
-/// Joins the `servers`, and returns what each has lost.
-fn losses_of_join(servers: &mut [Server]) -> Vec<Vec<String>> {
-    let before = servers.to_vec();
-    join(servers);
-    let pairs = servers.iter().zip(&before);
-    pairs.map(|(after, before)| after.catalog.losses(&before.catalog)).collect()
+fn neither_keys_nor_a_majority_decide_between_two_definitions() {
+    for keys in [0, 9] {
+        let mut servers =
+            [server("a:1", 5, &[OWN]), server("b:1", 5, &[OWN]), server("c:1", keys, &[FOREIGN])];
+        join(&mut servers);
+        assert!(servers.iter().all(|server| server.is_disputed("i")));
+        assert!(servers[0].has_field("i", "own") && servers[2].has_field("i", "foreign"));
+    }
 }
 
 /// Regression: a definition that is replaced must be reported, so that it can be restored.
 #[test]
-fn only_the_server_whose_definition_is_replaced_reports_a_loss() {
+fn a_node_without_slots_takes_the_definition_of_the_shards_and_reports_its_own() {
     let foreign = r#"FT.CREATE i FILTER "@n > 1" SCHEMA n NUMERIC"#;
-    let losses = losses_of_join(&mut [server("a:1", 5, &[OWN]), server("b:1", 0, &[foreign])]);
-    assert!(losses[0].is_empty());
-    assert_eq!(losses[1], [r#"index "i" was defined as FILTER "@n > 1" SCHEMA n NUMERIC"#]);
-}
-
-#[test]
-fn a_copy_reports_its_discarded_changes_but_a_missed_change_is_no_loss() {
-    let mut original = server("a:1", 5, &[]);
-    let fleet = ["a:1", "b:1"];
-    original.define(OWN, &fleet);
-    original.define("FT.DICTADD d one two", &fleet);
-    let second = Server { address: "b:1", ..original.clone() };
-    let mut copy = Server { address: "c:1", ..original.clone() };
-    copy.define("FT.SYNUPDATE i 1 big large", &["c:1"]);
-    copy.define("FT.DICTADD d three", &["c:1"]);
-    let losses = losses_of_join(&mut [original.clone(), second.clone(), copy]);
-    assert!(losses[0].is_empty() && losses[1].is_empty());
-    assert_eq!(
-        losses[2],
-        [r#"index "i" has lost 2 of its synonyms"#, r#"dictionary "d" has lost 1 of its words"#]
-    );
-
-    for line in ["FT.DICTDEL d one", "FT.DROPINDEX i", FOREIGN] {
-        original.define(line, &fleet);
-    }
-    let losses = losses_of_join(&mut [original, second]);
-    assert!(losses.iter().all(Vec::is_empty), "{losses:?}");
+    let shard = server("a:1", 0, &[OWN]).catalog;
+    let joiner = server("b:1", 0, &[foreign]).catalog;
+    let reports = [Report::new(&joiner, None), Report::new(&shard, Some(0))];
+    let merged = reconcile(&reports, 1).unwrap().catalog;
+    assert!(merged.check_undisputed(b"i").is_ok());
+    assert!(merged.lost_definitions(&shard).is_empty());
+    assert_eq!(merged.lost_definitions(&joiner), [foreign]);
 }
 
 #[test]
@@ -301,7 +272,7 @@ fn fleet_and_copy(has_coordinator: bool) -> [Server; 3] {
     [first, second, copy]
 }
 
-/// Regression: the changes of a copy of a shard must not spread to the fleet that it joins.
+/// Regression: a copy of a shard must not remove anything from the fleet that it joins.
 #[test]
 fn a_fleet_keeps_its_fields_and_words_when_a_changed_copy_joins() {
     for has_coordinator in [false, true] {
@@ -309,13 +280,14 @@ fn a_fleet_keeps_its_fields_and_words_when_a_changed_copy_joins() {
         join(&mut servers);
         for server in &servers {
             assert_eq!(server.catalog.dictionary(b"d").unwrap().size(), 2);
-            assert!(server.catalog.find(b"i").unwrap().synonyms.of(b"big").is_empty());
-            assert!(!server.has_field("i", "x") && !server.is_disputed("i"));
+            assert_eq!(server.catalog.find(b"i").unwrap().synonyms.of(b"big"), [b"large"]);
+            assert!(server.has_field("i", "own") && server.has_field("i", "x"));
+            assert!(!server.is_disputed("i"));
         }
     }
 }
 
-/// Regression: without a majority, a copy must not remove the original's words.
+/// Regression: a copy must not remove the original's words.
 #[test]
 fn one_shard_and_its_changed_copy_get_the_words_of_both() {
     let [mut live, _, copy] = fleet_and_copy(true);

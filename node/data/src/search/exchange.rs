@@ -82,10 +82,10 @@ async fn install_catalog(
         // The log had them before the restart.
         if !is_data_partial(&*client.worker.borrow()) {
             log_differences(catalog.differences(&indexes.catalog));
-            for loss in catalog.losses(&indexes.catalog) {
+            for command in catalog.lost_definitions(&indexes.catalog) {
                 ringfort_server::warning!(
-                    "The other shards' search definitions have replaced conflicting ones of this \
-                     shard: its {loss}. If that is still needed, define it again for all shards"
+                    "The other shards have dropped or replaced an index of this shard. If it is \
+                     still needed, define it again with: {command}"
                 );
             }
             for error in catalog.new_disputes(&indexes.catalog) {
