@@ -236,6 +236,26 @@ fn a_replica_that_has_lost_a_key_is_skipped() {
         .is(0, &["has fewer keys than its primary", "from the primary"]);
 }
 
+/// Regression: a backup from a replica that evicts lacked keys with TTLs, and succeeded.
+#[test]
+fn a_replica_that_evicts_is_skipped() {
+    let primary = Server::Redis.node();
+    let replica = replica_of(&primary, Server::Redis);
+    run_all(&mut primary.connect(), &["SET session 1 EX 10000"]);
+    assert_same_data(&[&primary, &replica]);
+    let evict = "CONFIG SET replica-ignore-maxmemory no maxmemory-policy volatile-lru maxmemory 1";
+    run_all(&mut replica.connect(), &[evict]);
+    assert_eq!(replica.connect().run("DBSIZE").integer(), 0);
+    let restore = "CONFIG SET replica-ignore-maxmemory yes maxmemory 0";
+    for line in ["PING", restore] {
+        run_all(&mut replica.connect(), &[line]);
+        run_in(&CheckDirectory::new(), &format!("backup {} backup", primary.address()))
+            .is(0, &["may have evicted keys", "from the primary"]);
+    }
+    run_in(&CheckDirectory::new(), &format!("backup {} backup", replica.address()))
+        .is(0, &["may lack its primary's latest writes"]);
+}
+
 #[test]
 fn a_replica_that_loses_keys_before_its_snapshot_fails_the_backup() {
     let directory = CheckDirectory::new();

@@ -72,6 +72,21 @@ fn a_state_file_of_an_earlier_release_continues_an_import() {
 
 /// Regression: a source that restarts empty does not empty the target without `--mirror`.
 #[test]
+fn following_with_mirror_also_keeps_the_keys_that_a_restarted_source_has_lost() {
+    let mut source = with_events(Start::redis());
+    let target = OURS.node();
+    let directory = CheckDirectory::new();
+    write_strings(&source, 10);
+    let line = format!("{} --follow --mirror", import(&source[0], &target));
+    let mut tool = spawn_in(&directory, &line);
+    await_line(&mut tool, FOLLOWING);
+    restart_empty(&mut source[0]);
+    assert_eq!(tool.wait().code(), Some(1));
+    assert!(tool.log().contains("Run the import again"), "{}", tool.log());
+    assert_eq!(keys_len(&target), 10);
+}
+
+#[test]
 fn following_keeps_the_keys_that_a_restarted_source_has_lost() {
     let mut source = with_events(Start::redis());
     let target = OURS.node();

@@ -124,7 +124,7 @@ impl Loader<'_> {
         }
         let mut body = vec![type_byte];
         value::write(&mut body, &value, format);
-        if body.len() > WHOLE_BYTES_MAX && recreate::verb_of(&value).is_some() {
+        if body.len() > WHOLE_BYTES_MAX && has_commands {
             drop(body);
             return self.write_elements(key, &value, *expire_at);
         }

@@ -54,6 +54,12 @@ pub fn choose(deployment: &mut Deployment, at: usize) -> Result<Source> {
             primary.address
         ));
     }
+    if before.field("role") != Some("master") {
+        note(format!(
+            "Warning: {} is a replica, so the backup may lack its primary's latest writes",
+            primary.address
+        ));
+    }
     let access = deployment.endpoint().access.clone();
     let mut usable = |replica: Result<Server>| {
         let mut replica = replica?;
@@ -63,6 +69,7 @@ pub fn choose(deployment: &mut Deployment, at: usize) -> Result<Source> {
                 replica.address
             )));
         }
+        check_never_evicted(&mut replica)?;
         retry(CATCH_UP, || check_caught_up(&mut replica, &before))?;
         check_has_all_keys(&mut replica, &mut primary)?;
         // The start of a snapshot can take longer.
@@ -117,6 +124,17 @@ fn check_caught_up(replica: &mut Server, primary: &Info) -> Result<()> {
         return Ok(());
     }
     Err(Error::temporary(format!("{} is behind its primary", replica.address)))
+}
+
+/// Fails if the replica may have evicted keys. The other checks would miss those that have a TTL.
+fn check_never_evicted(replica: &mut Server) -> Result<()> {
+    // CONFIG RESETSTAT clears the counter, and a hosted service may refuse CONFIG.
+    let setting = replica.ask(&["CONFIG", "GET", "replica-ignore-maxmemory"])?;
+    let may_evict = setting.members().get(1).is_some_and(|value| text(value) == "no");
+    if may_evict || replica.info("stats")?.number("evicted_keys") > 0 {
+        return Err(Error::new(format!("{} may have evicted keys", replica.address)));
+    }
+    Ok(())
 }
 
 /// Fails if the replica keeps having fewer keys without a TTL than its primary has just before and

@@ -72,10 +72,11 @@ impl Import<'_> {
         // Following would write the file for each change, and it prunes the target when it resumes.
         let state_file = (!self.follows).then(|| self.state_file.to_owned());
         self.copier.fragments = Fragments::new(self.state.fragments.clone(), state_file);
-        let (mut failures, mut furthest) = (0, 0);
+        let mut failures = 0;
+        let mut furthest = 0;
         let summary = loop {
             let outcome = self
-                .check_data_sets()
+                .check_data_sets(failures == 0)
                 .and_then(|()| if self.follows { self.follow(&stop) } else { self.copy_once() });
             let error = match outcome {
                 Ok(summary) => break summary,
@@ -133,7 +134,9 @@ impl Import<'_> {
 
     /// Fails if either side may have been replaced, and the target has keys that the source lacks.
     /// Those may be the target's own, or the last copies of keys that the source has lost.
-    fn check_data_sets(&mut self) -> Result<()> {
+    ///
+    /// `--mirror` allows deleting them only if `is_start`. The user has not seen a later restart.
+    fn check_data_sets(&mut self, is_start: bool) -> Result<()> {
         let source = DataSet::of(&mut self.copier.source)?;
         let target = DataSet::of(&mut self.copier.target)?;
         let is_same_source = self.state.is_from(&source);
@@ -142,7 +145,8 @@ impl Import<'_> {
             self.copier.fragments.forget();
         }
         let are_same = is_same_source && is_same_target;
-        if !are_same && !self.mirrors && !self.state.is_merged {
+        let may_delete = self.mirrors && (is_start || is_same_source);
+        if !are_same && !may_delete && !self.state.is_merged {
             let extra = self.copier.count_extra_keys(&mut |_| Ok(()))?;
             if extra > 0 {
                 let side = if is_same_source { "target" } else { "source" };
@@ -151,6 +155,9 @@ impl Import<'_> {
                      the source lacks",
                     counted(extra, "key")
                 ));
+                if self.mirrors {
+                    return Err(error.and("Run the import again to delete those"));
+                }
                 return Err(error.and(advice_on_extra_keys(self.follows)));
             }
         }
