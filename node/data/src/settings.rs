@@ -99,6 +99,12 @@ impl Reconfigure<super::worker::DataNode> for Worker {
         if change.touches("maxmemory") {
             note_low_memory(&client.worker.borrow(), change.config.memory.maxmemory.bytes());
         }
+        let is_member = client.worker.borrow().node().shared.replication.synchronous().is_member();
+        if change.touches("dir") && is_member {
+            // A restart might not find the AOF, so the member could no longer promise durability.
+            let reason = "A member of a synchronous shard must be restarted in its new directory";
+            return Err(could_not_apply(change, "dir", reason.to_owned()));
+        }
         let persistence = &change.config.persistence;
         if !(persistence.appendonly && (change.touches("appendonly") || change.touches("dir"))) {
             return Ok(());

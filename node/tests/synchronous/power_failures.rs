@@ -189,16 +189,14 @@ fn a_member_whose_aof_was_repaired_does_not_vote() {
 
 /// A rewrite in between would have moved the AOF.
 #[test]
-fn a_member_whose_directory_was_changed_and_restored_is_not_durable() {
+fn a_member_refuses_to_change_its_directory() {
     let nodes = with_aof("always", |start| start.option("--enable-protected-configs", "yes"));
     wait_until_durable(&nodes);
-    let moved = &nodes[2];
-    let elsewhere = moved.directory().join("elsewhere");
+    let elsewhere = nodes[2].directory().join("elsewhere");
     fs::create_dir(&elsewhere).unwrap();
-    for directory in [&elsewhere, moved.directory()] {
-        config_set(moved, "dir", directory.to_str().unwrap());
-    }
-    assert_eq!(field(moved, "quorum_log_durable"), "0");
+    let reply = nodes[2].connect().call(&["CONFIG", "SET", "dir", elsewhere.to_str().unwrap()]);
+    assert!(reply.error().contains("must be restarted"), "{reply}");
+    assert_eq!(field(&nodes[2], "quorum_log_durable"), "1");
 }
 
 /// Regression: these formats dropped field TTLs or functions from full syncs and AOF rewrites.
