@@ -192,6 +192,11 @@ impl MaxmemoryPolicy {
         use MaxmemoryPolicy::*;
         matches!(self, VolatileLru | VolatileLfu | VolatileLrm | VolatileRandom | VolatileTtl)
     }
+
+    /// Whether keys without a TTL can be evicted too.
+    pub fn may_evict_any_key(self) -> bool {
+        self != MaxmemoryPolicy::NoEviction && !self.is_volatile()
+    }
 }
 
 /// One worker's key space counters, named after the INFO fields.

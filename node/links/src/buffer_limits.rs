@@ -7,7 +7,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::cgroup;
-use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_engine::Ledger;
 use ringfort_persistence::snapshot;
 use ringfort_server::holds::Actions;
@@ -78,8 +77,8 @@ pub fn limit_buffers_to_container(cx: &mut impl Context, ledger: &Ledger) {
     }
     // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
     let is_growing = retained_bytes >= room / 2 && !cx.holds().forbid(Actions::CHANGE);
-    // A cache may lose keys anyway, so it is better off without a snapshot than without writes.
-    let is_cache = cx.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction;
+    // A cache may lose any key anyway, so it is better off without a snapshot than without writes.
+    let is_cache = cx.keyspace().settings.maxmemory_policy.may_evict_any_key();
     let abort = if is_cache { snapshot::abort_without_stopping_writes } else { snapshot::abort };
     if is_growing && abort(cx) {
         ringfort_server::warning!(
