@@ -220,8 +220,7 @@ impl<D: Data> Control<D> {
             link.published_bytes += bytes.len();
             link.published.push_back(bytes);
         } else {
-            self.traffic.published_dropped += 1;
-            self.warn_of_dropped_message();
+            self.note_dropped_message();
         }
         self.server.list_dirty(index);
     }

@@ -157,7 +157,7 @@ impl<D: Data> Control<D> {
         if !self.writing.holds_actions {
             self.held_message_bytes = 0;
         } else if self.held_message_bytes > HELD_BYTES_MAX {
-            return self.warn_of_dropped_message();
+            return self.note_dropped_message();
         } else {
             self.held_message_bytes += channel.len() + message.len() + size_of::<machine::Action>();
         }
@@ -165,7 +165,8 @@ impl<D: Data> Control<D> {
     }
 
     /// Logs, at most once per minute, that a published message is dropped.
-    pub fn warn_of_dropped_message(&mut self) {
+    pub fn note_dropped_message(&mut self) {
+        self.traffic.published_dropped += 1;
         if self.now_ms() >= self.next_drop_warning_ms {
             self.next_drop_warning_ms = self.now_ms() + 60_000;
             ringfort_server::warning!(

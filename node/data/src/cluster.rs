@@ -120,7 +120,7 @@ impl Data for NodeData {
         }
         if engine.bus_message_bytes.load(Relaxed).max(*excess_message_bytes) > BUS_MESSAGE_BYTES_MAX
         {
-            return control.warn_of_dropped_message();
+            return control.note_dropped_message();
         }
         let bytes = channel.len() + message.len() + MESSAGE_OVERHEAD_BYTES;
         *excess_message_bytes += bytes;
