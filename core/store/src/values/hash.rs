@@ -55,12 +55,6 @@ impl<'a> HashView<'a> {
         expire_at.is_none_or(|at| at >= self.seen_from)
     }
 
-    /// Whether `hash` has any field that this view hides because it has expired.
-    #[inline]
-    fn hides(&self, hash: &Hash) -> bool {
-        hash.next_expiry().is_some_and(|at| at < self.seen_from)
-    }
-
     /// The number of the hash's fields, excluding those that this view hides as expired. Costs one
     /// step per hidden field.
     #[inline]
@@ -150,20 +144,22 @@ impl<'a> HashView<'a> {
         self,
         mut random: impl FnMut() -> u64 + 'a,
     ) -> Box<dyn FnMut() -> Option<(Element<'a>, Element<'a>)> + 'a> {
-        match self.form {
-            // If some fields are hidden, the other arm collects the visible ones first.
-            Form::Large(hash) if !self.hides(hash) => Box::new(move || {
-                let field = hash.random(random())?;
-                Some((Element::Bytes(field.name), Element::Bytes(field.value)))
-            }),
-            _ => {
-                let pairs = self.pairs();
-                Box::new(move || {
-                    let index = (u128::from(random()) * pairs.len() as u128) >> u64::BITS;
-                    pairs.get(index as usize).copied()
-                })
+        /// Collecting the visible fields takes O(n), so it is left for hashes that are mostly expired.
+        const DRAWS_MAX: usize = 64;
+        let mut visible = None;
+        Box::new(move || {
+            if let (Form::Large(hash), None) = (self.form, &visible) {
+                for _ in 0..DRAWS_MAX {
+                    let field = hash.random(random())?;
+                    if self.sees(field.expire_at) {
+                        return Some((Element::Bytes(field.name), Element::Bytes(field.value)));
+                    }
+                }
             }
-        }
+            let pairs = visible.get_or_insert_with(|| self.pairs());
+            let index = (u128::from(random()) * pairs.len() as u128) >> u64::BITS;
+            pairs.get(index as usize).copied()
+        })
     }
 
     /// Picks one unexpired hash field and its value, using the bits of `random`. Returns `None` if
@@ -175,7 +171,15 @@ impl<'a> HashView<'a> {
                 let at = listpack.seek(index as i64 * 2)?;
                 Some((listpack.at(at), listpack.at(listpack.next(at))))
             }
-            Form::Large(_) => self.draws(move || random)(),
+            Form::Large(_) => {
+                let mut state = random;
+                self.draws(move || {
+                    let bits = state;
+                    // Knuth's linear congruential generator, for the draws after an expired field.
+                    state = bits.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                    bits
+                })()
+            }
         }
     }
 
