@@ -47,7 +47,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let reserved = ringfort_process::FILES_RESERVED + workers as u64 * FILES_PER_WORKER;
-    let Ok(process) = ringfort_process::begin(&loaded, reserved) else {
+    let Ok(mut process) = ringfort_process::begin(&loaded, reserved) else {
         return ExitCode::FAILURE;
     };
     let threads = workers + usize::from(loaded.config.cluster.cluster_enabled);
@@ -63,6 +63,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let opened = ringfort_process::open_listeners(&loaded.config, &server.certificates);
     let opened = opened.and_then(|opened| Ok((opened, open_shard_ports(&loaded.config, workers)?)));
     let Ok(((listeners, listening), mut shard_ports)) = opened else { return ExitCode::FAILURE };
+    process.write_pid_file(&loaded.config);
     ringfort_process::announce_initialized();
     ringfort_net::Ticks::calibrate();
 

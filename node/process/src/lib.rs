@@ -55,6 +55,7 @@ pub struct Process {
     supervisor: Supervisor,
     /// In daemon mode, the pipe to the parent that waits for startup to finish.
     waiting: Cell<Option<ParentPipe>>,
+    is_daemon: bool,
     pid_file: Option<PidFile>,
     /// The absolute path of the Unix socket, for removing it at shutdown. `None` if there is none.
     unix_socket: Option<PathBuf>,
@@ -64,7 +65,7 @@ pub struct Process {
 pub const FILES_RESERVED: u64 = 64;
 
 /// Sets up the process before workers start: configures the log, enters `dir`, daemonizes if
-/// configured, installs signal handlers, raises the open file limit and writes the pid file.
+/// configured, installs signal handlers, and raises the open file limit.
 /// `reserved_files` is the number of file descriptors needed in addition to client connections.
 /// Errors are already logged; the caller should exit with status 1.
 pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::Error> {
@@ -97,7 +98,6 @@ pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::
     open_files::reserve(reserved_files);
     let maxclients = open_files::make_room(config.clients.maxclients)?;
     supervisor.loading();
-    let pid_file = PidFile::write(&config.process.pidfile, background);
     // Resolve the path now, because CONFIG SET may change the working directory.
     let unix_socket = &config.network.unixsocket;
     let unix_socket = match unix_socket.is_empty() {
@@ -110,7 +110,8 @@ pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::
         maxclients,
         supervisor,
         waiting: Cell::new(waiting),
-        pid_file,
+        is_daemon: background,
+        pid_file: None,
         unix_socket,
     })
 }
@@ -152,6 +153,12 @@ pub fn enter_directory(config: &Config) -> io::Result<()> {
 }
 
 impl Process {
+    /// Call this once the listeners are open. A second start of the same configuration fails before
+    /// that, and so cannot replace the running node's pid file and then delete it.
+    pub fn write_pid_file(&mut self, config: &Config) {
+        self.pid_file = PidFile::write(&config.process.pidfile, self.is_daemon);
+    }
+
     /// Announces readiness in the log, to the supervisor if there is one, and to a daemon's waiting
     /// parent.
     pub fn ready(&self, listening: Listening) {

@@ -47,7 +47,9 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     };
     let workers = layout.workers;
     let reserved = reserved_files(&backends, workers);
-    let Ok(process) = ringfort_process::begin(&loaded, reserved) else { return ExitCode::FAILURE };
+    let Ok(mut process) = ringfort_process::begin(&loaded, reserved) else {
+        return ExitCode::FAILURE;
+    };
     let Ok(server) = ringfort_process::server_state(&loaded.config, workers) else {
         return ExitCode::FAILURE;
     };
@@ -61,6 +63,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     else {
         return ExitCode::FAILURE;
     };
+    process.write_pid_file(config);
     ringfort_net::Ticks::calibrate();
     let groups = match &backends.kind {
         BackendTopology::Groups { groups, .. } => {

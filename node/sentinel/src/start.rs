@@ -40,7 +40,9 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         }
     };
     let reserved = ringfort_process::FILES_RESERVED + FILES_FOR_OTHERS;
-    let Ok(process) = ringfort_process::begin(&loaded, reserved) else { return ExitCode::FAILURE };
+    let Ok(mut process) = ringfort_process::begin(&loaded, reserved) else {
+        return ExitCode::FAILURE;
+    };
     log::set_role(log::Role::Sentinel);
     let Ok(shared) = ringfort_process::server_state(&loaded.config, 1) else {
         return ExitCode::FAILURE;
@@ -56,6 +58,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     else {
         return ExitCode::FAILURE;
     };
+    process.write_pid_file(config);
     ringfort_net::Ticks::calibrate();
     ringfort_server::notice!("{} {}", log_text::SENTINEL_ID, machine.id());
     let start =

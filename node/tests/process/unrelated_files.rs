@@ -24,6 +24,18 @@ fn a_pid_file_or_a_socket_does_not_replace_another_file() {
     assert_eq!(fs::read(node.directory().join("notes")).unwrap(), b"keep");
 }
 
+/// Regression: a second start that failed deleted the PID file of the running node.
+#[test]
+fn a_second_start_leaves_the_pid_file_of_a_running_node() {
+    let start = || Start::ringfort(1).option("--unixsocket", "socket").option("--pidfile", "pid");
+    let node = start().node();
+    let mut second =
+        start().in_directory_of(&node).node_after_log_line("Failed opening Unix socket");
+    assert!(!second.wait().success());
+    let pid = fs::read_to_string(node.directory().join("pid")).unwrap();
+    assert_eq!(pid.trim(), node.pid().to_string());
+}
+
 /// Regression: a second node must fail to start instead of taking the Unix socket of a running one.
 /// A stale socket file from a killed node is replaced.
 #[test]
