@@ -115,7 +115,7 @@ fn names(redis: &mut Client) -> Vec<String> {
 
 #[test]
 fn config_set_and_get_match_redis() {
-    // These two defaults differ on purpose: see docs/memory.md.
+    // These two defaults differ on purpose: see docs/differences.md.
     let ours = Start::ringfort(2)
         .option("--disable-thp", "yes")
         .option("--active-defrag-ignore-bytes", "100mb");

@@ -1,6 +1,6 @@
 //! Compares certificate verification with Debian's redis-server over generated CA hierarchies, for
 //! clients and for a primary, in TLS 1.2 and 1.3. Ringfort must never admit a peer that Redis
-//! rejects, and rejects more only where `docs/limits.md` says so.
+//! rejects, and rejects more only where `docs/differences.md` says so.
 
 mod comparison;
 mod encodings;

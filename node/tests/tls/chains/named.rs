@@ -12,7 +12,7 @@ enum Verdict {
     Accepted,
     Rejected(&'static str),
     /// Redis accepts the certificate chain, but Ringfort rejects it and logs this reason.
-    /// `docs/limits.md` lists each such difference.
+    /// `docs/differences.md` lists each such difference.
     OnlyRedisAccepts(&'static str),
 }
 

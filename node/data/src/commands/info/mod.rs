@@ -27,7 +27,8 @@ use ringfort_server::{RINGFORT_VERSION, fields, lock, process};
 use crate::commands::{control_thread, hot_keys, with_stripes};
 use crate::worker::{Client, Worker, WorkerHandle};
 
-/// The sections of INFO, in output order.
+/// The sections of INFO, in output order. There is no `keysizes` section, because every write would
+/// have to update its histograms.
 const ALL: [&str; 17] = [
     "server",
     "tls",
