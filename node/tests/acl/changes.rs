@@ -270,3 +270,14 @@ fn passwords_are_redacted_from_all_logs() {
     );
     assert!(!all.contains("secret"), "{all}");
 }
+
+#[test]
+fn getuser_lists_databases_only_while_they_are_restricted() {
+    let node = Node::ringfort(1);
+    let mut admin = node.connect();
+    assert_eq!(admin.run("ACL SETUSER ann db=0,1"), Reply::ok());
+    assert_eq!(admin.run("ACL GETUSER ann").field("databases").text(), "db=0,1");
+    assert_eq!(admin.run("ACL SETUSER ann alldbs"), Reply::ok());
+    let user = admin.run("ACL GETUSER ann");
+    assert!(!user.members().contains(&Reply::bulk("databases")), "{user}");
+}

@@ -157,3 +157,33 @@ fn rules_about_commands_of_peers_survive_saving_and_loading() {
         assert_forbidden(logged_in(&node, "ann").run("SET key value"));
     }
 }
+
+/// Redis 6.0 has no channel rules, and writes such a line into every file that it rewrites.
+#[test]
+fn an_unrestricted_default_user_without_channel_rules_gets_all_channels() {
+    let lines = "user default on nopass ~* +@all\nuser ann on nopass ~* +@all\n";
+    let node = with_lines(Start::ringfort(1), lines);
+    transcript(
+        &mut node.connect(),
+        r#"
+        > PUBLISH news hello
+        :0
+        > AUTH ann any
+        +OK
+        > PUBLISH news hello
+        -NOPERM...
+        "#,
+    );
+}
+
+/// An ACL file could not store such a rule.
+#[test]
+fn a_rule_in_a_selector_cannot_contain_quotes_or_end_in_a_parenthesis() {
+    let node = Node::ringfort(1);
+    let mut admin = node.connect();
+    for selector in ["(~a) +get)", r#"("~a'b" +get)"#, r#"('~a"b' +get)"#] {
+        let refusal = admin.call(&["ACL", "SETUSER", "ann", selector]);
+        assert!(refusal.error().ends_with("Syntax error"), "{selector}: {refusal}");
+    }
+    assert_eq!(admin.call(&["ACL", "SETUSER", "ann", "~a)", "~a'b", "(~a)b +get)"]), Reply::ok());
+}

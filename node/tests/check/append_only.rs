@@ -343,3 +343,18 @@ fn definitions_of_indexes_are_judged_as_at_startup() {
     desk.check("a.aof", &invalid).is(1, &["Invalid field type"]);
     assert_eq!([node_takes(&valid).0, node_takes(&invalid).0], [true, false]);
 }
+
+#[test]
+fn a_database_above_15_is_a_warning() {
+    let desk = CheckDirectory::new();
+    desk.check("log.aof", log(&["SELECT 15", "SET a 1"])).is(0, &[]).lacks("'databases");
+    desk.check("log.aof", log(&["SELECT 16", "SET a 1"])).is(0, &["needs 'databases 17'"]);
+}
+
+/// The check reads no configuration.
+#[test]
+fn a_name_from_rename_command_is_an_invalid_command() {
+    let desk = CheckDirectory::new();
+    desk.put("redis.conf", "rename-command INCR up\n");
+    desk.check("log.aof", log(&["up counter"])).is(1, &["invalid command"]);
+}

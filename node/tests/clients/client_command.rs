@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::client::frame;
-use crate::common::{Client, Node, Reply, Start, eventually};
+use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
 /// Parses the `name=value` fields of one CLIENT LIST line.
 fn fields(line: &str) -> BTreeMap<&str, &str> {
@@ -569,4 +569,22 @@ fn unsent_output_is_reported_in_omem() {
         info.lines().find(|line| line.contains("flags=O")).expect("the monitor is listed");
     let of = |name| fields(monitors)[name].parse::<usize>().unwrap();
     assert!(of("omem") > 10_000_000 && of("oll") > 0, "{monitors}");
+}
+
+#[test]
+fn client_reply_is_queued_in_a_transaction() {
+    let node = Node::ringfort(2);
+    transcript(
+        &mut node.connect(),
+        r#"
+        > MULTI
+        +OK
+        > CLIENT REPLY OFF
+        +QUEUED
+        > DISCARD
+        +OK
+        > PING
+        +PONG
+        "#,
+    );
 }

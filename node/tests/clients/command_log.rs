@@ -68,3 +68,22 @@ fn threshold_and_argument_limits_are_configurable() {
     assert_eq!(entry.members()[2].integer() as usize, threshold);
     assert_eq!(entry.members()[3].texts(), ["M... (3 more bytes)", "... (4 more arguments)"]);
 }
+
+#[test]
+fn commands_of_a_script_enter_only_the_slow_log() {
+    let node = Node::ringfort(2);
+    config_set(&node, "slowlog-log-slower-than", "0");
+    config_set(&node, "commandlog-request-larger-than", "1000");
+    config_set(&node, "commandlog-reply-larger-than", "1000");
+    let mut client = node.connect();
+    let script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])";
+    let value = "v".repeat(2000);
+    assert_eq!(client.call(&["EVAL", script, "1", "key", &value]).text(), value);
+    let mut names = |kind| -> Vec<String> {
+        logged(&mut client, kind).into_iter().map(|(_, name)| name).collect()
+    };
+    assert_eq!(names("large-request"), ["EVAL"]);
+    assert_eq!(names("large-reply"), ["EVAL"]);
+    let slow = names("slow");
+    assert!(slow.contains(&"SET".to_owned()) && slow.contains(&"GET".to_owned()), "{slow:?}");
+}

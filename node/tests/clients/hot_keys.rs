@@ -68,3 +68,29 @@ fn session_samples_commands_and_ends_after_its_duration() {
     assert!(ended.field("collection-duration-ms").integer() >= 1000, "{ended}");
     assert!(ended.field("by-net-bytes").members().is_empty(), "{ended}");
 }
+
+#[test]
+fn equal_names_in_different_databases_count_as_one_key() {
+    let node = Node::ringfort(2);
+    let mut client = node.connect();
+    for line in ["HOTKEYS START METRICS 1 NET", "SET hot value", "SELECT 1", "SET hot value"] {
+        assert_eq!(client.run(line), Reply::ok());
+    }
+    let bytes = 2 * (frame(&["SET", "hot", "value"]).len() + "+OK\r\n".len());
+    let ranking = report(&mut client).field("by-net-bytes");
+    assert_eq!(ranking.members(), [Reply::bulk("hot"), Reply::Integer(bytes as i64)]);
+}
+
+#[test]
+fn names_are_truncated_to_1024_bytes() {
+    let node = Node::ringfort(2);
+    let mut client = node.connect();
+    assert_eq!(client.run("HOTKEYS START METRICS 1 NET"), Reply::ok());
+    let prefix = "k".repeat(1024);
+    for suffix in ["a", "b"] {
+        assert_eq!(client.run(&format!("SET {prefix}{suffix} value")), Reply::ok());
+    }
+    let ranking = report(&mut client).field("by-net-bytes");
+    let [name, _bytes] = ranking.members() else { panic!("{ranking}") };
+    assert_eq!(name.text(), prefix);
+}

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::thread;
 
+use crate::common::append_only::appending;
 use crate::common::client::words;
 use crate::common::node::TemporaryDirectory;
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
@@ -263,4 +264,16 @@ fn disconnected_monitor_is_removed() {
     assert_eq!(killed, Reply::ok());
     other.read_to_close();
     assert_eq!(client.run("SET a 1"), Reply::ok());
+}
+
+#[test]
+fn commands_from_the_aof_are_shown_with_the_address_replay() {
+    let node = appending("always").node();
+    let mut client = node.connect();
+    assert_eq!(client.run("SET key value"), Reply::ok());
+    let mut monitor = monitor(&node);
+    assert_eq!(client.run("DEBUG LOADAOF"), Reply::ok());
+    let (from, command) = line(&mut monitor);
+    assert_eq!(from, "0 replay");
+    assert_eq!(command, ["SET", "key", "value"]);
 }

@@ -1,9 +1,9 @@
 //! What client libraries and operators ask about a server: its version, zone, modules and pauses.
 
 use crate::common::proxy::proxy_for_servers;
-use crate::common::replication::config_set;
+use crate::common::replication::{Server, Stopped, config_set, replica_of};
 use crate::common::sentinel::{Settings, watch_as};
-use crate::common::{Node, Reply, Start};
+use crate::common::{Node, Reply, Start, eventually};
 
 #[test]
 fn node_and_proxy_report_their_zone_and_modules() {
@@ -55,4 +55,26 @@ fn all_roles_report_the_configured_version_but_files_do_not() {
     assert_eq!(client.run("SAVE"), Reply::ok());
     let file = std::fs::read(node.directory().join("dump.rdb")).unwrap();
     assert!(file.windows(FIELD.len()).any(|bytes| bytes == FIELD));
+}
+
+#[test]
+fn info_names_a_failover_or_shutdown_that_waits_for_a_replica_as_the_reason_of_a_pause() {
+    for (command, reason) in
+        [("FAILOVER", "failover_in_progress"), ("SHUTDOWN", "shutdown_in_progress")]
+    {
+        let primary = Start::ringfort(2).option("--shutdown-timeout", "600").node();
+        config_set(&primary, "repl-diskless-sync-delay", "0");
+        let replica = replica_of(&primary, Server::Ours(1));
+        eventually("the replica is online", || {
+            primary.info("slave0").contains("state=online").then_some(())
+        });
+        let _stopped = Stopped::stop(&replica);
+        let mut client = primary.connect();
+        assert_eq!(client.run("SET key value"), Reply::ok());
+        client.send_command(&[command]);
+        eventually(reason, || (primary.info("paused_reason") == reason).then_some(()));
+        assert_eq!(primary.info("paused_actions"), "write");
+        // Once the replica resumed, the primary would finish its shutdown and fail the test.
+        drop(primary);
+    }
 }

@@ -1,7 +1,7 @@
 //! The CPU and network metrics of CLUSTER SLOT-STATS, and HOTKEYS for selected slots.
 
 use crate::common::client::frame;
-use crate::common::cluster::{OURS, cluster};
+use crate::common::cluster::{OURS, begin_move, cluster, outcome, wait_until_settled};
 use crate::common::replication::{Server, config_set, wait_for_link};
 use crate::common::{Client, Reply};
 
@@ -44,4 +44,23 @@ fn commands_of_all_workers_count_towards_their_slot() {
         (slot, stats.to_string()),
         (SLOT, r#"["key-count", :1, "cpu-usec", :0]"#.to_owned())
     );
+}
+
+#[test]
+fn statistics_restart_when_a_slot_leaves_and_returns() {
+    let nodes = cluster(&[OURS, OURS], &[]);
+    config_set(&nodes[0], "cluster-slot-stats-enabled", "yes");
+    let mut client = nodes[0].connect();
+    assert!(client.run("GET bar").is_nothing());
+    let mut bytes_in = || {
+        let reply = client.run(&format!("CLUSTER SLOT-STATS SLOTSRANGE {SLOT} {SLOT}"));
+        reply.members()[0].members()[1].field("network-bytes-in").integer()
+    };
+    assert_eq!(bytes_in(), frame(&["GET", "bar"]).len() as i64);
+    for (from, to) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
+        begin_move(from, to, SLOT as u16, SLOT as u16);
+        assert_eq!(outcome(from).0, "success");
+        wait_until_settled(&[from, to]);
+    }
+    assert_eq!(bytes_in(), 0);
 }

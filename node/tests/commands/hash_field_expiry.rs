@@ -91,3 +91,29 @@ fn field_ttls_are_replicated_by_full_sync_and_stream() {
         assert_eq!(client.run("HLEN one"), Reply::Integer(2));
     }
 }
+
+#[test]
+fn a_hash_with_only_expired_fields_exists_until_they_are_removed() {
+    let node = Node::ringfort(2);
+    let mut client = node.connect();
+    assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
+    assert_eq!(client.run("HSETEX hash PX 20 FIELDS 1 field value").integer(), 1);
+    eventually("the field expires", || client.run("HGET hash field").is_nothing().then_some(()));
+    assert_eq!(client.run("EXISTS hash").integer(), 1);
+    assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 1"), Reply::ok());
+    eventually("the hash is removed", || (client.run("EXISTS hash").integer() == 0).then_some(()));
+}
+
+#[test]
+fn rdb_versions_12_and_14_shorten_field_ttls_to_the_year_10889() {
+    const LATEST_MS: i64 = (1 << 48) - 1;
+    for version in ["12", "14"] {
+        let node = Start::ringfort(2).option("--rdb-compat", version).node();
+        let mut client = node.connect();
+        let set = format!("HSETEX hash PXAT {} FIELDS 1 field value", LATEST_MS + 1000);
+        assert_eq!(client.run(&set).integer(), 1);
+        assert_eq!(client.run("DEBUG RELOAD"), Reply::ok());
+        let times = client.run("HPEXPIRETIME hash FIELDS 1 field");
+        assert_eq!(times.members(), [Reply::Integer(LATEST_MS)], "version {version}");
+    }
+}

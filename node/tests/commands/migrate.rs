@@ -473,3 +473,17 @@ fn paused_write_is_dropped_with_its_connection() {
         assert_eq!(target.connect().run("GET key"), Reply::NullBulk);
     }
 }
+
+#[test]
+fn a_cached_connection_does_not_notice_a_changed_password() {
+    let source = Node::ringfort(1);
+    let target = Start::ringfort(1).option("--requirepass", "old").node();
+    let mut client = source.connect();
+    assert_eq!(client.run("MSET first 1 second 2"), Reply::ok());
+    let mut admin = target.connect();
+    assert_eq!(admin.run("AUTH old"), Reply::ok());
+    assert_eq!(migrate(&mut client, &target, "first 0 60000 AUTH old"), Reply::ok());
+    assert_eq!(admin.run("CONFIG SET requirepass new"), Reply::ok());
+    assert_eq!(migrate(&mut client, &target, "second 0 60000 AUTH old"), Reply::ok());
+    assert_eq!(admin.run("EXISTS first second").integer(), 2);
+}

@@ -10,7 +10,7 @@ use crate::common::replication::{
     wait_until_caught_up,
 };
 use crate::common::suites::{copy_of, run_in};
-use crate::common::{Client, Node, Reply, eventually};
+use crate::common::{Client, Node, Reply, eventually, transcript};
 
 fn rows(count: usize) -> String {
     let rows: Vec<_> =
@@ -249,4 +249,43 @@ fn tests_of_redis_py_pass_in_resp2() {
 #[test]
 fn tests_of_redis_py_pass_in_resp3() {
     check_with_redis_py(3);
+}
+
+#[test]
+fn json_set_refuses_the_bson_format() {
+    let node = Node::ringfort(1);
+    transcript(
+        &mut node.connect(),
+        r#"
+        > JSON.SET document $ 1 FORMAT BSON
+        -ERR FORMAT BSON is not supported
+        > EXISTS document
+        :0
+        "#,
+    );
+}
+
+#[test]
+fn a_json_path_is_limited_to_1_mib() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    run(&mut client, "JSON.SET document $ {}");
+    let longest = format!("$.{}", "a".repeat((1 << 20) - "$.".len()));
+    assert_eq!(client.call(&["JSON.GET", "document", &longest]), Reply::bulk("[]"));
+    let refusal = client.call(&["JSON.GET", "document", &format!("{longest}a")]);
+    assert!(refusal.error().contains("a path of at most 1 MiB"), "{:.200}", refusal.error());
+}
+
+#[test]
+fn top_k_counts_stop_at_the_largest_32_bit_number() {
+    const INCREMENT_MAX: u32 = 100_000;
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    run(&mut client, "TOPK.RESERVE top 1 1 1 0.9");
+    let pairs = format!(" item {INCREMENT_MAX}").repeat(u32::MAX.div_ceil(INCREMENT_MAX) as usize);
+    run(&mut client, &format!("TOPK.INCRBY top{pairs}"));
+    assert_eq!(
+        run(&mut client, "TOPK.COUNT top item").members(),
+        [Reply::Integer(u32::MAX.into())]
+    );
 }

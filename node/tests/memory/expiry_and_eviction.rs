@@ -631,3 +631,46 @@ fn no_worker_evicts_once_one_has_made_room() {
         assert_eq!(node.info("evicted_keys"), "0", "{making_room}");
     }
 }
+
+#[test]
+fn set_with_a_time_in_the_past_stores_a_key_that_counts_until_it_is_removed() {
+    let node = Node::ringfort(2);
+    transcript(
+        &mut node.connect(),
+        r#"
+        > DEBUG SET-ACTIVE-EXPIRE 0
+        +OK
+        > SET key value PXAT 1
+        +OK
+        > DBSIZE
+        :1
+        > GET key
+        $-1
+        > DBSIZE
+        :0
+        "#,
+    );
+}
+
+#[test]
+fn reads_that_may_store_a_result_trigger_eviction_unlike_their_read_only_forms() {
+    for (read_only, writing) in [
+        ("SORT_RO list", "SORT list"),
+        ("BITFIELD_RO bits GET u8 0", "BITFIELD bits GET u8 0"),
+        ("GEORADIUS_RO places 0 0 1 km", "GEORADIUS places 0 0 1 km"),
+    ] {
+        let node = Start::ringfort(1).option("--maxmemory-policy", "volatile-lru").node();
+        let mut client = node.connect();
+        assert_eq!(fill(&mut client, "key", 0..6000, &["EX", "100000"]), 6000);
+        let limit = limit_memory(&mut client, 100_000);
+        // An incomplete command raises the memory above the limit without a write.
+        let mut stalled = node.connect();
+        stalled.send(b"*2\r\n$4\r\nECHO\r\n$300000\r\n");
+        stalled.send(&vec![b'x'; 250_000]);
+        eventually("the limit is exceeded", || (counted_memory(&mut client) > limit).then_some(()));
+        assert!(!client.run(read_only).is_error(), "{read_only}");
+        assert_eq!(evicted_keys(&mut client), 0, "{read_only}");
+        assert!(!client.run(writing).is_error(), "{writing}");
+        eventually(writing, || (evicted_keys(&mut client) > 0).then_some(()));
+    }
+}

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
 use crate::common::node::TemporaryDirectory;
-use crate::common::replication::{EMPTY_DIGEST, Server, Writer, digest, fill, number};
+use crate::common::replication::{
+    EMPTY_DIGEST, Server, Writer, begin_stalled_sync, digest, fill, number,
+};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 /// The `(saver, loader)` combinations for RDB tests: the kind of server that saves a file, and the
@@ -737,4 +739,15 @@ fn bgsave_cancel_stops_a_running_or_scheduled_save() {
     let reply = client.run("BGSAVE CANCEL").to_string();
     assert!(reply.ends_with("saving cancelled"), "{reply}");
     assert!(client.run("BGSAVE CANCEL").error().contains("not in progress or scheduled"));
+}
+
+#[test]
+fn bgsave_cancel_spares_the_snapshot_of_a_full_sync() {
+    let start = Start::ringfort(2).option("--repl-diskless-sync-delay", "0");
+    let node = start.option("--rdb-key-save-delay", "100000000").node();
+    let mut client = node.connect();
+    assert_eq!(client.run("DEBUG POPULATE 10000"), Reply::ok());
+    let _replica = begin_stalled_sync(&node);
+    assert!(client.run("BGSAVE CANCEL").error().contains("not in progress or scheduled"));
+    assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
 }

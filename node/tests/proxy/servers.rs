@@ -622,3 +622,12 @@ fn a_script_that_may_use_undeclared_keys_is_reported_once() {
     assert!(proxy.wait_for_log(&format!("{id} {WARNING}")));
     assert_eq!(proxy.log().matches(WARNING).count(), 1);
 }
+
+#[test]
+fn config_get_with_a_pattern_omits_directives_that_differ_between_servers() {
+    let nodes = ["5", "7"].map(|it| Start::ringfort(1).option("--maxmemory-samples", it).node());
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    let settings = proxy.connect().run("CONFIG GET maxmemory-*");
+    assert_eq!(settings.field("maxmemory-policy").text(), "noeviction");
+    assert!(!settings.members().contains(&Reply::bulk("maxmemory-samples")), "{settings}");
+}

@@ -392,3 +392,32 @@ fn stream_writes_that_redis_cannot_apply_exactly_are_logged() {
         assert_eq!(primary.log().matches(WARNING).count(), 1);
     }
 }
+
+/// Redis rejects such a time, and would lose the value too if one command set both.
+#[test]
+fn a_field_ttl_after_the_year_4199_is_propagated_apart_from_its_value() {
+    const LATEST_MS: i64 = (1 << 46) - 1;
+    for (at_ms, is_apart) in [(LATEST_MS, false), (LATEST_MS + 1, true)] {
+        let node = appending("always").node();
+        run_all(&node, &[&format!("HSETEX h PXAT {at_ms} FIELDS 1 f v")]);
+        let log = std::fs::read_to_string(last_file(&node)).unwrap();
+        let has = |command| log.lines().any(|line| line == command);
+        assert_eq!([has("HSET"), has("HPEXPIREAT"), !has("HSETEX")], [is_apart; 3], "{log}");
+    }
+}
+
+#[test]
+fn a_trim_that_skips_a_pending_entry_raises_the_max_deleted_id_only_on_redis() {
+    let primary = Server::Ours(2).node();
+    let [ours, redis] = [Server::Ours(1), Server::Redis].map(|kind| replica_of(&primary, kind));
+    let (_xnack, pending) = RELEASES.split_last().unwrap();
+    run_all(&primary, pending);
+    run_all(&primary, &["XACK s g 2", "XTRIM s MAXLEN 0 ACKED"]);
+    wait_until_caught_up(&primary, &ours);
+    wait_until_caught_up(&primary, &redis);
+    for (node, expected) in [(&primary, "0-0"), (&ours, "0-0"), (&redis, "2-0")] {
+        let info = node.connect().run("XINFO STREAM s");
+        assert_eq!(info.field("length").integer(), 2);
+        assert_eq!(info.field("max-deleted-entry-id").text(), expected);
+    }
+}

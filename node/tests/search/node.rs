@@ -289,3 +289,14 @@ fn a_new_field_can_leave_out_the_existing_keys() {
     count(&mut client, "@g:{any}");
     assert_eq!(count(&mut client, "@n:[0 9]"), 8);
 }
+
+#[test]
+fn loading_a_snapshot_indexes_the_keys_that_skipinitialscan_left_out() {
+    let node = Node::ringfort(2);
+    let mut client = node.connect();
+    write(&mut client, 0..3);
+    run(&mut client, "FT.CREATE i PREFIX 1 d: SKIPINITIALSCAN SCHEMA t TEXT");
+    assert_eq!(count(&mut client, "common"), 0);
+    run(&mut client, "DEBUG RELOAD");
+    assert_eq!(count(&mut client, "common"), 3);
+}

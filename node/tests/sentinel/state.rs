@@ -142,3 +142,19 @@ fn replies_and_errors_match_redis() {
         assert_eq!(ours, theirs, "{command}");
     }
 }
+
+/// A line break could otherwise add a directive to the configuration file.
+#[test]
+fn settings_with_control_characters_are_rejected() {
+    let primary = Server::Ours(1).node();
+    let sentinel = watch(Server::Ours(1), primary.port(), &Settings::with_quorum(1));
+    let mut client = sentinel.connect();
+    for line in [
+        format!(r#"SENTINEL MONITOR "a\nb" 127.0.0.1 {} 1"#, primary.port()),
+        format!(r#"SENTINEL SET {GROUP} auth-pass "a\rb""#),
+        r#"SENTINEL CONFIG SET sentinel-pass "a\x7fb""#.to_owned(),
+    ] {
+        let refusal = client.run(&line);
+        assert!(refusal.error().ends_with("control characters are not allowed"), "{refusal}");
+    }
+}

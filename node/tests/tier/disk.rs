@@ -51,3 +51,15 @@ fn a_tier_works_without_direct_io() {
     wait_until_cold(&node, 200);
     assert_filled(&node, 200, 4000);
 }
+
+#[test]
+fn several_nodes_can_share_a_tier_directory() {
+    let nodes = [1000, 2000].map(|bytes| (eager(1).node(), bytes));
+    for (node, bytes) in &nodes {
+        fill(node, 100, *bytes);
+        wait_until_cold(node, 100);
+    }
+    for (node, bytes) in &nodes {
+        assert_filled(node, 100, *bytes);
+    }
+}

@@ -107,3 +107,30 @@ fn the_loss_of_idempotent_ids_is_reported() {
     run_all(&mut source.connect(), &["XADD once IDMP producer 1 * a b"]);
     run(&line).is(0, &["such as \"once\", lose their idempotent IDs", "Copied 2 keys"]);
 }
+
+#[test]
+fn verify_lets_expiry_times_differ_by_a_second() {
+    const EXPIRY_MS: i64 = 32_503_680_000_000;
+    let [source, target] = [OURS; 2].map(Server::node);
+    run_all(&mut source.connect(), &[&format!("SET key value PXAT {EXPIRY_MS}")]);
+    let verify = format!("{} --verify", import(&source, &target));
+    for (later_ms, status) in [(500, 0), (600_000, 1)] {
+        run_all(&mut target.connect(), &[&format!("SET key value PXAT {}", EXPIRY_MS + later_ms)]);
+        run(&verify).is(status, &[]);
+    }
+}
+
+#[test]
+fn a_stream_that_is_copied_in_parts_loses_its_xcfgset_limits() {
+    let [source, target] = [OURS; 2].map(Server::node);
+    let user = "ACL SETUSER reader on >secret ~* +@all -dump";
+    run_all(&mut source.connect(), &[user, "XADD log * a b", "XCFGSET log IDMP-MAXSIZE 5"]);
+    run(&format!("import reader:secret@{} {}", source.address(), target.address()))
+        .is(0, &["Copied 1 key"]);
+    let limit = |node: &Node| {
+        let mut client = node.connect();
+        run_all(&mut client, &["XADD log IDMP producer 1 * a b"]);
+        client.run("XINFO STREAM log").field("idmp-maxsize").integer()
+    };
+    assert_eq!([limit(&source), limit(&target)], [5, 100]);
+}

@@ -198,3 +198,21 @@ fn invalidation_by_a_keyspace_wide_transaction_follows_its_reply() {
     assert_eq!(client.run("EXEC").to_string(), "[_, :1, :1]");
     assert_eq!(next_invalidation(&mut client), "key");
 }
+
+#[test]
+fn a_change_of_consumer_groups_invalidates_the_stream_before_the_next_reply() {
+    let node = Node::ringfort(WORKERS);
+    let mut writer = node.connect();
+    run_all(&mut writer, &["XADD log 1 field value"]);
+    for change in [
+        "XGROUP CREATE log group 0",
+        "XREADGROUP GROUP group first STREAMS log >",
+        "XCLAIM log group second 0 1",
+        "XACK log group 1",
+        "XGROUP DESTROY log group",
+    ] {
+        let mut client = caching(&node, "", &["log"]);
+        run_all(&mut writer, &[change]);
+        assert_eq!(told(&mut client), "log", "{change}");
+    }
+}
