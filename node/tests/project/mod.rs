@@ -8,4 +8,5 @@ mod procedures;
 mod references;
 mod released_files;
 mod released_names;
+mod sizes;
 mod upgrades;
