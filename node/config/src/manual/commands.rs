@@ -10,8 +10,8 @@ use ringfort_commands::table::rows;
 
 use super::check;
 
-/// The prefix of the search commands that only servers send to each other.
-const INTERNAL_PREFIX: &str = "_ft.";
+/// The prefix of the commands that only servers send to each other.
+pub(super) const INTERNAL_PREFIX: &str = "_";
 
 /// Generates the Markdown command table: one row per group, and one for missing commands.
 fn generated() -> String {

@@ -4,7 +4,7 @@ use ringfort_commands::table::{ProcessRole, Spec, rows};
 use ringfort_routing::support::{self, Support};
 
 use super::check;
-use super::commands::shown;
+use super::commands::{INTERNAL_PREFIX, shown};
 
 const ROWS: [(Support, &str); 6] = [
     (Support::Split, "Split by backend"),
@@ -32,6 +32,7 @@ fn the_manual_has_the_commands_of_a_proxy() {
     let mut text = String::from("| Handling | Commands |\n| --- | --- |\n");
     for (support, title) in ROWS {
         let commands = rows::commands().iter().filter(|spec| spec.is_for(ProcessRole::OfProxy));
+        let commands = commands.filter(|spec| !spec.name.starts_with(INTERNAL_PREFIX));
         let mut entries: Vec<_> = commands.filter_map(|spec| entry(spec, support)).collect();
         entries.sort();
         text += &format!("| {title} | {} |\n", entries.join(", "));
