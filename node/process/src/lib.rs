@@ -2,8 +2,8 @@
 //! and changes of the configuration ([`reconfigure`]) and of the users ([`acl`]) in between.
 //!
 //! [`begin`] may fork, so it must run while the process has one thread and no io_uring instance. It
-//! enters `dir`, configures the log, writes the pid file, installs signal handlers and raises the
-//! open file limit. The caller then opens its listeners, calls [`announce_initialized`], loads its
+//! enters `dir`, configures the log, installs signal handlers and raises the open file limit. The
+//! caller then opens its listeners, writes the pid file, calls [`announce_initialized`], loads its
 //! data and calls [`Process::ready`]. After the last worker has stopped, it calls [`Process::end`].
 
 pub mod acl;

@@ -128,10 +128,11 @@ fn a_source_takes_no_sample_while_its_destination_is_on_the_other_node() {
     let mut target = nodes[0].connect();
     let mut source = nodes[1].connect();
     pipeline(&mut source, with_rule("{t}raw", "{t}sums"));
+    run_all(&mut source, &["SET {t}first 1"]);
     run_all(&mut target, &[&format!("CLUSTER SETSLOT {SLOT} IMPORTING {}", id(&nodes[1]))]);
     run_all(&mut source, &[&format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", id(&nodes[0]))]);
     let migrate = |key| format!("MIGRATE {} {} {key} 0 10000", nodes[0].ip(), nodes[0].port());
-    run_all(&mut source, &["SET {t}first 1", "TS.ADD {t}raw 1 1", &migrate("{t}sums")]);
+    run_all(&mut source, &["TS.ADD {t}raw 1 1", &migrate("{t}sums")]);
     assert!(source.run("TS.ADD {t}raw 11 1").error().starts_with("TRYAGAIN"));
     let script = "redis.call('SET', KEYS[1], 2) redis.call('TS.ADD', KEYS[2], 11, 1)";
     assert!(
@@ -183,7 +184,7 @@ fn a_proxy_migrates_both_ends_of_a_rule_before_a_command() {
     run_all(&mut client, &[&format!("PROXY MOVE {slot} {slot} 1"), "SET {t}probe 1"]);
     eventually("commands migrate their keys", || {
         run_all(&mut client, &["GET {t}probe"]);
-        (backends[1].connect().run("DBSIZE") == Reply::Integer(1)).then_some(())
+        (backends[1].connect().run("EXISTS {t}probe") == Reply::Integer(1)).then_some(())
     });
 
     run_all(&mut client, &["TS.ADD {t}raw0 11 1"]);
@@ -195,5 +196,5 @@ fn a_proxy_migrates_both_ends_of_a_rule_before_a_command() {
     for sums in ["sums0", "sums1", "sums2", "renamed"] {
         assert_eq!(client.run(&format!("TS.RANGE {{t}}{sums} - +")).to_string(), "[[:0, +1]]");
     }
-    assert!(client.run("PROXY SLOTS").text().contains("blocked by"));
+    assert_eq!(backends[0].connect().run("KEYS {t}*").members().len(), 0);
 }

@@ -115,6 +115,24 @@ fn a_read_waits_for_keys_that_a_command_names_indirectly() {
 }
 
 #[test]
+fn a_read_waits_for_the_writes_that_reach_it_through_a_rule() {
+    let [primary, replica] = pair();
+    let rule = "TS.CREATERULE raw sums AGGREGATION sum 10";
+    run_all(&mut primary.connect(), &["TS.ADD raw 1 1", "TS.CREATE sums", rule, "TS.ADD raw 11 2"]);
+    let frozen = Stopped::stop(&replica);
+    let mut waiting = [
+        ("TS.ADD raw 21 3", ":21"),
+        ("TS.GET sums", "[:10, +2]"),
+        ("TS.GET sums LATEST", "[:20, +3]"),
+    ]
+    .map(|(line, reply)| (held(&primary, line), reply));
+    drop(frozen);
+    for (client, reply) in &mut waiting {
+        assert_replies(client, &[reply]);
+    }
+}
+
+#[test]
 fn replies_behind_a_held_reply_keep_their_order() {
     let [primary, replica] = pair();
     let frozen = Stopped::stop(&replica);

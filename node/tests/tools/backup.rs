@@ -11,7 +11,7 @@ use crate::common::newer_peers::NewerPeer;
 use crate::common::node::ringfort_binary;
 use crate::common::proxy::{proxy_for_groups, proxy_for_servers};
 use crate::common::replication::{
-    Server, Stopped, assert_same_data, config_set, follow_port, number, replica_of,
+    Server, Stopped, assert_same_data, config_set, digest, follow_port, number, replica_of,
 };
 use crate::common::throttled_relay::ThrottledRelay;
 use crate::common::{Node, Reply, eventually, sentinel};
@@ -412,4 +412,21 @@ fn a_merge_survives_a_reset_of_the_statistics_behind_a_proxy() {
     run_all(&mut backend.connect(), &["CONFIG RESETSTAT"]);
     relay.allow(u64::MAX / 2);
     assert!(tool.wait().success(), "{}", tool.log());
+}
+
+/// Regression: such a hash was sent as one RESTORE, which exceeded the target's limit.
+#[test]
+fn a_large_hash_with_field_ttls_is_restored_in_parts() {
+    let source = OURS.node();
+    let target = OURS.start().option("--proto-max-bulk-len", "2mb").node();
+    let mut client = source.connect();
+    for field in 0..50 {
+        client.call(&["HSET", "hash", &field.to_string(), &"v".repeat(100_000)]).integer();
+    }
+    run_all(&mut client, &["HEXPIRE hash 10000 FIELDS 1 7"]);
+    let directory = CheckDirectory::new();
+    run_in(&directory, &format!("backup {} monday", source.address())).is(0, &[]);
+    run_in(&directory, &format!("restore monday {}", target.address())).is(0, &[]);
+    assert_eq!(digest(&target), digest(&source));
+    assert!(target.connect().run("HTTL hash FIELDS 1 7").members()[0].integer() > 0);
 }
