@@ -1,6 +1,6 @@
 """Random JSON commands on random documents.
 
-An episode ends, without its last command, at each difference that docs/limits.md lists.
+An episode ends, without its last command, at each known difference (see docs/differences.md).
 """
 
 import json

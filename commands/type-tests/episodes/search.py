@@ -1,4 +1,4 @@
-"""Random indexes, documents and queries, without the differences that docs/limits.md lists.
+"""Random indexes, documents and queries, without the known differences (see docs/differences.md).
 
 Documents are written once, because Redis's scores count replaced ones until its garbage collection.
 """

@@ -54,7 +54,7 @@ directives! {
         /// resume a full sync after a disconnect.
         repl_interleaved_sync: bool = "repl-interleaved-sync", ValueSyntax::Own, 0, "yes";
         /// Ringfort only. Whether hash field TTLs are sent inside EVAL while a replica may
-        /// [lack them](limits.md#newer-commands-on-older-replicas). All replicas then need EVAL.
+        /// [lack them](commands.md#newer-commands-on-older-replicas). All replicas then need EVAL.
         repl_guard_field_ttls: bool = "repl-guard-field-ttls", ValueSyntax::Own, 0, "yes";
         /// Ringfort only. Whether a replica refuses the full sync of a primary that has
         /// [restarted with less data](replication.md#a-primary-that-restarts-without-its-data).
