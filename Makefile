@@ -26,7 +26,7 @@ SECONDS ?= 180
 # The searches of `make model`: quick, all, or names from {replication,cluster}/model/searches.txt.
 SEARCHES ?= quick
 # The revision from which `make test-upgrade` upgrades: the last release with new formats.
-PREVIOUS ?= f6c2a83
+PREVIOUS ?= 7e5c3f1
 # The package of `make compare WHAT=specification`.
 SPECIFICATION = redis-benchmarks-specification==0.3.47
 # The Rust of the lints and releases, because each version has new warnings. If empty, the lints use the
