@@ -173,9 +173,8 @@ impl<N: Node> Worker<N> {
                     Presence::Absent | Presence::Expired => missing = Some(key.slot),
                 }
                 // This refuses a script before its first write, instead of halfway.
-                lacks_linked_key |= command.spec.may_write()
-                    && command.may_follow_links()
-                    && self.lacks_linked_key(database, &key, now);
+                lacks_linked_key |=
+                    command.may_follow_links() && self.lacks_linked_key(database, &key, now);
             }
         }
         let redirected = missing.and_then(|slot| map.redirection(slot, here, several, caller));

@@ -12,7 +12,7 @@ use ringfort_routing::groups::Group;
 use ringfort_server::outgoing::encoded;
 
 use super::Proxy;
-use super::answer::each_command;
+use super::answer::{any_command, each_command};
 use super::groups::Mover;
 use super::retry::{PendingRetry, RetryTarget, RouteDecision, keys_in};
 use super::upstream::{Origin, PendingCommand, UpstreamKind};
@@ -34,9 +34,12 @@ enum Awaited {
 
 impl PendingRetry {
     /// Whether the command can be served by the source of a move: it must be a read of keys in
-    /// database 0, the only database that moves.
+    /// database 0, the only database that moves. Its linked keys could be at either group.
     pub fn may_read_at_source(&self) -> bool {
-        self.waiting.is_read && self.kind.database == 0 && !keys_in(&self.command).is_empty()
+        self.waiting.is_read
+            && self.kind.database == 0
+            && !keys_in(&self.command).is_empty()
+            && !any_command(&self.command, |command| command.follows_links())
     }
 
     fn exists_command(&self) -> Vec<u8> {

@@ -4,7 +4,7 @@ use super::{assert_sums_match, pipeline, with_rule};
 use crate::common::append_only::{kill, run_all, wait_for_info};
 use crate::common::cluster::{OURS, begin_move, cluster, id, outcome};
 use crate::common::proxy::{proxy_for_cluster, proxy_for_groups, proxy_for_servers};
-use crate::common::replication::Server;
+use crate::common::replication::{Server, config_set};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 const QUERIES: [&str; 6] = [
@@ -139,6 +139,8 @@ fn a_source_takes_no_sample_while_its_destination_is_on_the_other_node() {
         source.call(&["EVAL", script, "2", "{t}first", "{t}raw"]).error().starts_with("TRYAGAIN")
     );
     assert_eq!(source.run("GET {t}first"), Reply::bulk("1"));
+    run_all(&mut target, &["ASKING"]);
+    assert!(target.run("TS.GET {t}sums LATEST").error().starts_with("TRYAGAIN"));
     run_all(&mut source, &[&migrate("{t}raw")]);
     run_all(&mut target, &["ASKING", "TS.ADD {t}raw 11 1", "ASKING"]);
     assert_eq!(target.run("TS.RANGE {t}sums - +").to_string(), "[[:0, +1]]");
@@ -192,6 +194,11 @@ fn a_proxy_migrates_both_ends_of_a_rule_before_a_command() {
     assert_eq!(client.call(&["EVAL", script, "1", "{t}raw1"]), Reply::Integer(11));
     run_all(&mut client, &["MULTI", "TS.MADD {t}raw2 11 1", "EXEC"]);
     run_all(&mut client, &["RENAME {t}sums3 {t}renamed", "TS.ADD {t}raw3 11 1"]);
+    // A full target cannot take the source, and the open bucket must not be left out.
+    run_all(&mut client, &["EXISTS {t}sums4"]);
+    config_set(&backends[1], "maxmemory", "1");
+    assert!(client.run("TS.GET {t}sums4 LATEST").error().contains("OOM"));
+    config_set(&backends[1], "maxmemory", "0");
     assert_eq!(client.run("TS.GET {t}sums4 LATEST").to_string(), "[:0, +1]");
     for sums in ["sums0", "sums1", "sums2", "renamed"] {
         assert_eq!(client.run(&format!("TS.RANGE {{t}}{sums} - +")).to_string(), "[[:0, +1]]");
