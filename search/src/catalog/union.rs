@@ -10,9 +10,9 @@ use super::reconcile::Shard;
 use super::{Catalog, Entry};
 
 impl Catalog {
-    /// Adds the words of all `shards` with slots, except those of the `dropped` lineages.
+    /// Adds the words of all `shards`, except those of the `dropped` lineages.
     pub(super) fn unite_words(&mut self, shards: &[Shard], dropped: &BTreeSet<u64>) {
-        for shard in shards.iter().filter(|shard| shard.owns_slots()) {
+        for shard in shards {
             for item in shard.catalog.items() {
                 let lineage = shard.catalog.lineages.get(&item);
                 let is_dropped = lineage.is_some_and(|lineage| dropped.contains(&lineage.id));

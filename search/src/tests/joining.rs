@@ -130,6 +130,23 @@ fn equivalent_indexes_and_dictionaries_get_the_words_of_both() {
     }
 }
 
+/// Regression: a node that joined a cluster lost its words, because it had no slots yet.
+#[test]
+fn a_node_without_slots_adds_its_words_but_not_those_that_were_deleted() {
+    let mut shard = server("a:1", 5, &[]);
+    shard.define("FT.DICTADD d one deleted", &["a:1"]);
+    let stale = shard.catalog.clone();
+    shard.define("FT.DICTDEL d deleted", &["a:1"]);
+    let joiner = server("c:1", 0, &["FT.DICTADD d two"]).catalog;
+    let reports = [
+        Report::new(&shard.catalog, Some(5)).with_address("a:1"),
+        Report::new(&stale, None).with_address("b:1"),
+        Report::new(&joiner, None).with_address("c:1"),
+    ];
+    let merged = reconcile(&reports, 1).unwrap().catalog;
+    assert_eq!(Vec::from_iter(merged.dictionary(b"d").unwrap().iter()), [b"one", b"two"]);
+}
+
 #[test]
 fn definitions_are_compared_by_their_meaning() {
     let parse = |line: &str| Definition::parse("i", &slices(&words(line))).unwrap().0;
