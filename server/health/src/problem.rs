@@ -52,7 +52,7 @@ checks! {
     UnknownSentinels "unknown-sentinels" "Run ringfort status with the address of a sentinel."
     BusyScript "busy-script" "Wait for the script, or run SCRIPT KILL or FUNCTION KILL."
     Loading "loading" "Wait until it has loaded its data."
-    OutOfMemory "out-of-memory" "Delete keys, raise maxmemory, or choose an allkeys eviction policy."
+    OutOfMemory "out-of-memory" "Delete keys, raise maxmemory (or tier-size, if the tier is full), or choose an allkeys eviction policy."
     LowMemory "low-memory" "Set maxmemory below the machine's or container's memory, or add memory."
     SaveFailed "save-failed" "Read its log, free or repair the disk, and run BGSAVE."
     AofFailed "aof-failed" "Read its log, and free or repair the disk."
