@@ -188,10 +188,8 @@ fn merge(reported: &[Shard], format: Format, seed: u64) -> (Catalog, Disputes) {
     infer_forgotten_drops(&mut shards);
     forget_foreign_drops(&mut shards);
     let dropped = dropped_lineages(&shards);
-    let disputes = match format {
-        Format::Disputes => conflicts::find(&mut shards),
-        _ => Disputes::default(),
-    };
+    let found = conflicts::find(&mut shards);
+    let disputes = if format == Format::Disputes { found } else { Disputes::default() };
     let catalogs: Vec<_> = shards.iter().map(|shard| &shard.catalog).collect();
     let mut merged = Catalog::merged(&catalogs);
     let addresses = shards.iter().filter_map(|shard| shard.address).map(str::to_owned);

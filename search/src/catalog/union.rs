@@ -1,7 +1,7 @@
 //! Unites the shards' synonyms and dictionary words, which need no dispute because they can coexist.
 //!
-//! A shard's words are left out only if it has missed a change that was sent to it. That change may
-//! have deleted them.
+//! A shard's words are left out if it has missed a change that was sent to it, which may have deleted
+//! them. So are those of a dropped item, and the synonyms of a disputed or replaced index.
 
 use std::collections::BTreeSet;
 
