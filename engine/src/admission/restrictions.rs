@@ -21,7 +21,8 @@ impl Restrictions {
         Causes(self.causes.load(Relaxed))
     }
 
-    /// Only for the code that sets `cause`. All other code asks what is [forbidden](Self::forbid).
+    /// Only for the code that sets `cause`. All other code asks what is [forbidden](Self::forbid), or
+    /// for the node's role.
     pub fn is_set(&self, cause: Cause) -> bool {
         self.causes().has(cause)
     }

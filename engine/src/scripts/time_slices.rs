@@ -44,7 +44,7 @@ pub struct Request<'a> {
     pub context: CommandContext,
     /// The ACL user whose permissions apply to the script. `None` if it is unrestricted.
     pub user: Option<&'a Arc<User>>,
-    /// The admission of the script's transaction, if it is in one.
+    /// The pinned state of the script's transaction, if it is in one.
     pub pinned: Option<&'a Rc<PinnedState>>,
     /// Whether it needs no undo log, because it holds all stripes or its transaction is exclusive.
     pub is_exclusive: bool,

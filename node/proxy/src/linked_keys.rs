@@ -46,15 +46,14 @@ impl Proxy {
         let unknown = linked.into_iter().filter(|key| !known.contains(key));
         let known_len = again.linked.len();
         again.linked.extend(unknown);
-        again.to = match again.linked.len() == known_len {
-            true => RetryTarget::Moved(from, to),
-            false => RetryTarget::Reroute,
-        };
+        let has_all_keys = again.linked.len() == known_len;
+        again.to = if has_all_keys { RetryTarget::Moved(from, to) } else { RetryTarget::Reroute };
         self.again.push(again);
     }
 }
 
-/// Returns the keys in a reply to `_TS.LINKS`, or its error. Redis and Valkey lack the command.
+/// Returns the keys in a reply to `_TS.LINKS`, or its error. Redis lacks the command, and needs no
+/// linked keys, because its RESTORE removes a series' rules.
 fn links_in(mut reply: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     match ReplyParser::new(ReplyLimits::default()).next(&mut reply) {
         Ok(Some(Value::Error(text))) => match RemoteError::of(&text) {
