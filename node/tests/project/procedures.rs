@@ -21,6 +21,7 @@ procedures! {
     swap_roles,
     synchronous_failover,
     force_quorum,
+    force_quorum_under_sentinel,
     restore_sentinel,
     restore_file,
     enable_tls,

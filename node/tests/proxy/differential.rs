@@ -257,6 +257,10 @@ impl<'n> Pair<'n> {
 }
 
 fn is_listed_as_refused(name: &str) -> bool {
+    // The manual leaves out the internal commands. Only this one names keys to route by.
+    if name.starts_with('_') {
+        return name != "_ts.links";
+    }
     let row = MANUAL.lines().find(|line| line.starts_with("| Refused |")).unwrap().to_lowercase();
     let (container, subcommand) = name.split_once('|').unwrap_or((name, ""));
     let mut words =

@@ -523,6 +523,49 @@ def force_quorum():
     writers.verify(chosen)
 
 
+def force_quorum_under_sentinel():
+    """As `force_quorum`, but the sentinels must first move to a replica."""
+    members, writers = start_members("appendonly yes")
+    sentinels = start_sentinels(RINGFORT, members[0], members[1:])
+    writers.stop()
+    offset = int(members[0].info()["master_repl_offset"])
+    chosen = members[1]
+    wait("the replica to catch up", lambda: int(chosen.info()["master_repl_offset"]) >= offset)
+    # With every write in its AOF, this replica is a right choice.
+    stored = {"aof_buffer_length:0", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"}
+    wait("the replica's AOF", lambda: stored <= set(chosen("INFO persistence").splitlines()))
+    for member in members:
+        member.process.kill()
+        member.process.wait()
+    for member in members:
+        member.start()
+    others = [member for member in members if member is not chosen]
+
+    def set_down_after(milliseconds):
+        for sentinel in sentinels:
+            sentinel("SENTINEL SET name down-after-milliseconds", milliseconds)
+
+    with Steps("durability.md", "Recovering under Sentinel") as step:
+        exclude = step("CONFIG SET replica-priority 0")
+        for member in others:
+            member(exclude)
+        address = step("SENTINEL GET-MASTER-ADDR-BY-NAME name")
+        set_down_after(1000)
+        for sentinel in sentinels:
+            wait("the chosen node", lambda s=sentinel: s(address)[1] == str(chosen.port))
+        set_down_after(DOWN_AFTER)
+        chosen(step("QUORUM FORCE"))
+        chosen.wait_for("quorum_connected_members:3")
+        rewrite = step("CONFIG REWRITE")
+        for member in members:
+            member("CONFIG SET replica-priority 100")
+            member(rewrite)
+    chosen.wait_for("quorum_status:ok")
+    wait_for_sentinels(sentinels, chosen)
+    writers.start()
+    writers.verify(chosen)
+
+
 def back_up_and_flush(writers, primary):
     """Takes a backup under writes, and then loses the data. Only earlier writes must return."""
     covered = len(writers.acknowledged)
@@ -678,6 +721,7 @@ PROCEDURES = [
     swap_roles,
     synchronous_failover,
     force_quorum,
+    force_quorum_under_sentinel,
     restore_sentinel,
     restore_file,
     enable_tls,
