@@ -245,8 +245,10 @@ impl Proxy {
             let place = self.places.place_of(command.args.at(position));
             let (one, known) = first.unwrap_or((position, place));
             // A later move must not separate the two ends of a rule.
-            let may_join = || known == place || !command.spec.flags.contains(Flags::CREATES_LINK);
-            let Some(place) = self.join(known, place).filter(|_| may_join()) else {
+            if known != place && command.spec.flags.contains(Flags::CREATES_LINK) {
+                return KeySpread::Several(one, position);
+            }
+            let Some(place) = self.join(known, place) else {
                 return KeySpread::Several(one, position);
             };
             first = Some((one, place));
