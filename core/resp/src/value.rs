@@ -31,6 +31,12 @@ pub enum Value {
 }
 
 impl Value {
+    /// Parses the first reply in `bytes`. Returns `None` if it is incomplete or invalid, or exceeds
+    /// the default limits.
+    pub fn parse(mut bytes: &[u8]) -> Option<Value> {
+        ReplyParser::new(ReplyLimits::default()).next(&mut bytes).ok()?
+    }
+
     /// Returns the bytes of a string or error, or `None` for other types.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {

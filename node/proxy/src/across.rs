@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringfort_commands::table::{Command, OwnedCommand};
 use ringfort_core::account::Reservation;
 use ringfort_resp::error::Error;
-use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{RemoteError, Value};
 use ringfort_routing::compute::Copies;
 use ringfort_routing::per_key;
 use ringfort_routing::support::{self, Support};
@@ -131,9 +131,9 @@ async fn reply_of(answer: Answer<Vec<u8>>) -> Vec<u8> {
 
 async fn value_of(answer: Answer<Vec<u8>>) -> Result<Value, Error> {
     let reply = reply_of(answer).await;
-    match ReplyParser::new(ReplyLimits::default()).next(&mut &reply[..]) {
-        Ok(Some(value)) => checked(value),
-        _ => Err(Error::new("ERR a value is too large to be combined by the proxy")),
+    match Value::parse(&reply) {
+        Some(value) => checked(value),
+        None => Err(Error::new("ERR a value is too large to be combined by the proxy")),
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{RemoteError, Value};
 use ringfort_routing::cluster_slots::Address;
 use ringfort_routing::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
 use ringfort_server::Scheduler;
@@ -435,8 +435,7 @@ impl Proxy {
     fn continue_with(&mut self, number: u64, reply: &[u8]) {
         match self.moves.movers.remove(&number) {
             Some(Mover::Machine(call)) => {
-                let parsed = ReplyParser::new(ReplyLimits::default()).next(&mut &reply[..]);
-                let parsed = parsed.ok().flatten();
+                let parsed = Value::parse(reply);
                 self.with_machine(|machine, now_ms| match &parsed {
                     Some(reply) => machine.handle_reply(now_ms, call, reply),
                     None => machine.handle_failure(now_ms, call),

@@ -6,7 +6,7 @@
 //! and migrates those keys too. The links cannot change unnoticed in between, because a command that
 //! changes them has first moved both ends in the same way.
 
-use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{RemoteError, Value};
 use ringfort_routing::groups::Group;
 use ringfort_server::outgoing::encoded;
 
@@ -54,16 +54,16 @@ impl Proxy {
 
 /// Returns the keys in a reply to `_TS.LINKS`, or its error. Redis lacks the command, and needs no
 /// linked keys, because its RESTORE removes a series' rules.
-fn links_in(mut reply: &[u8]) -> Result<Vec<Vec<u8>>, String> {
-    match ReplyParser::new(ReplyLimits::default()).next(&mut reply) {
-        Ok(Some(Value::Error(text))) => match RemoteError::of(&text) {
+fn links_in(reply: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    match Value::parse(reply) {
+        Some(Value::Error(text)) => match RemoteError::of(&text) {
             RemoteError::UnknownCommand => Ok(Vec::new()),
             _ => Err(String::from_utf8_lossy(&text).into_owned()),
         },
-        Ok(Some(lists)) => {
+        Some(lists) => {
             let keys = lists.members().iter().flat_map(Value::members).filter_map(Value::bytes);
             Ok(keys.map(<[u8]>::to_vec).collect())
         }
-        _ => Err("ERR a backend sent an invalid RESP reply".to_owned()),
+        None => Err("ERR a backend sent an invalid RESP reply".to_owned()),
     }
 }

@@ -6,8 +6,8 @@
 //! Source: the files that redis-server 7.0 writes.
 
 use ringfort_core::propagation::recreate::{each_command, select};
+use ringfort_resp::Value;
 use ringfort_resp::encode::write_command;
-use ringfort_resp::{ReplyLimits, ReplyParser};
 use ringfort_store::rdb::DecodeContext;
 use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 
@@ -46,9 +46,8 @@ impl RdbToCommands {
                     write_command(commands, [&b"FUNCTION"[..], b"LOAD", &source].into_iter());
                 }
                 RdbItem::Aux { name, value } if *name == *INDEXES_AUX_FIELD.as_bytes() => {
-                    let catalog = ReplyParser::new(ReplyLimits::default()).next(&mut &value[..]);
-                    let replies = catalog.iter().flatten();
-                    for command in replies.flat_map(|reply| reply.members().iter().skip(2)) {
+                    let catalog = Value::parse(&value);
+                    for command in catalog.iter().flat_map(|reply| reply.members().iter().skip(2)) {
                         write_command(
                             commands,
                             command.members().iter().map(|word| word.bytes().unwrap_or_default()),
