@@ -8,6 +8,7 @@ use ringfort_collections::hash::FieldExpiry;
 use ringfort_collections::listpack::{Element, Listpack, ListpackMut};
 use ringfort_collections::{Buffer, Hash, Limits};
 
+use crate::random::{below, next_random};
 use crate::{Collection, Hasher, LargeValue, OwnedEntry, Packing, Value, ValueMut};
 
 /// A hash field's value and expiry time.
@@ -157,28 +158,22 @@ impl<'a> HashView<'a> {
                 }
             }
             let pairs = visible.get_or_insert_with(|| self.pairs());
-            let index = (u128::from(random()) * pairs.len() as u128) >> u64::BITS;
-            pairs.get(index as usize).copied()
+            pairs.get(below(random(), pairs.len())).copied()
         })
     }
 
-    /// Picks one unexpired hash field and its value, using the bits of `random`. Returns `None` if
-    /// there is none.
-    pub fn random(&self, random: u64) -> Option<(Element<'a>, Element<'a>)> {
+    /// Picks one unexpired hash field and its value, given a random `seed` that is not zero.
+    /// Returns `None` if there is none.
+    pub fn random(&self, mut seed: u64) -> Option<(Element<'a>, Element<'a>)> {
         match self.form {
             Form::Packed(listpack) => {
-                let index = (u128::from(random) * (listpack.len() / 2) as u128) >> u64::BITS;
+                let index = below(seed, listpack.len() / 2);
                 let at = listpack.seek(index as i64 * 2)?;
                 Some((listpack.at(at), listpack.at(listpack.next(at))))
             }
             Form::Large(_) => {
-                let mut state = random;
-                self.draws(move || {
-                    let bits = state;
-                    // Knuth's linear congruential generator, for the draws after an expired field.
-                    state = bits.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    bits
-                })()
+                let mut draw = self.draws(move || next_random(&mut seed));
+                draw()
             }
         }
     }
