@@ -59,6 +59,7 @@ use ringfort_store::{Collection, Key, OwnedEntry};
 
 use crate::cost;
 use crate::handlers::set_algebra::Operation;
+use crate::table::spec::Links;
 use crate::table::{Command, Flags, Handler, OwnedCommand, WaitsFor};
 
 const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
@@ -128,7 +129,7 @@ impl Command<'_> {
     #[inline]
     pub fn linked_keys(&self, keys: &Keys) -> LinkedKeys {
         let mut linked = LinkedKeys::new();
-        if let Some(links) = self.spec.links.filter(|links| (links.applies)(&self.args)) {
+        if let Some(links) = self.followed_links() {
             (links.find)(keys, &self.args, &mut linked);
         }
         linked
@@ -137,7 +138,12 @@ impl Command<'_> {
     /// Returns whether the command uses the keys that its values link to, if there are any.
     #[inline]
     pub fn follows_links(&self) -> bool {
-        self.spec.links.is_some_and(|links| (links.applies)(&self.args))
+        self.followed_links().is_some()
+    }
+
+    #[inline]
+    fn followed_links(&self) -> Option<Links> {
+        self.spec.links.filter(|links| (links.applies)(&self.args))
     }
 
     /// Like [`Command::follows_links`], but also true for a script, whose commands are unknown.

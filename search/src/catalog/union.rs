@@ -16,7 +16,10 @@ impl Catalog {
             for item in shard.catalog.items() {
                 let lineage = shard.catalog.lineages.get(&item);
                 let is_dropped = lineage.is_some_and(|lineage| dropped.contains(&lineage.id));
-                if is_dropped || has_missed_change(shard, &item, shards) {
+                if is_dropped || !self.may_lack_words_of(&shard.catalog, &item) {
+                    continue;
+                }
+                if has_missed_change(shard, &item, shards) {
                     continue;
                 }
                 if self.add_words_of(&shard.catalog, &item) {
@@ -26,11 +29,12 @@ impl Catalog {
         }
     }
 
+    fn may_lack_words_of(&self, other: &Catalog, item: &Item) -> bool {
+        self.has(item) && !self.disputed.contains(item) && !self.has_same(item, other)
+    }
+
     /// Returns whether any word was new.
     fn add_words_of(&mut self, other: &Catalog, item: &Item) -> bool {
-        if !self.has(item) || self.disputed.contains(item) || self.has_same(item, other) {
-            return false;
-        }
         match item.kind {
             ItemKind::Index => self.add_synonyms_of(&other.indexes[item.text()]),
             ItemKind::Alias => false,

@@ -33,12 +33,13 @@ pub fn of_created_key(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
 
 fn add_with_default_rules(keys: &Keys, name: &[u8], linked: &mut LinkedKeys) {
     keys.add_links(name, linked);
-    for rule in &Defaults::of(keys).rules {
-        let destination = rule.destination(name);
-        if keys.may_link(&keys.key(name), &destination) {
-            linked.push(destination);
-        }
+    let rules = &Defaults::of(keys).rules;
+    if rules.is_empty() {
+        return;
     }
+    let key = keys.key(name);
+    let destinations = rules.iter().map(|rule| rule.destination(name));
+    linked.extend(destinations.filter(|destination| keys.may_link(&key, destination)));
 }
 
 pub fn of_samples(keys: &Keys, args: &Args, linked: &mut LinkedKeys) {
