@@ -4,6 +4,7 @@
 //! A worker checks once per iteration in which it has written, and before each write while there is
 //! any pressure or export. A delayed command has not started and holds no locks.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::FutureExt;
@@ -29,8 +30,8 @@ const STALL_CHECK_US: u64 = 100_000;
 /// One worker's state of the throttle.
 #[derive(Default)]
 pub struct WriteThrottle {
-    /// For each [`Throttle`] that delays connections, the signal that resumes them.
-    relief: [Option<Signal>; Throttle::ALL.len()],
+    /// The running waits of [`shared_relief`], each with the signal that resumes its connections.
+    relief: BTreeMap<Throttle, Signal>,
     /// How often an export has caught up or ended.
     export_steps: u64,
 }
@@ -124,15 +125,15 @@ fn shared_relief<F: Future<Output = ()> + 'static>(
     throttle: Throttle,
     waiting: impl FnOnce(WorkerHandle) -> F,
 ) -> LocalBoxFuture<'static, ()> {
-    let signal = &mut worker.node_mut().throttle.relief[throttle as usize];
-    let is_first = signal.is_none();
-    let relief = signal.get_or_insert_default().next();
+    let signals = &mut worker.node_mut().throttle.relief;
+    let is_first = !signals.contains_key(&throttle);
+    let relief = signals.entry(throttle).or_default().next();
     if is_first {
         let handle = worker.server().handle();
         let waiting = waiting(handle.clone());
         worker.server_mut().spawn(async move {
             waiting.await;
-            let signal = handle.borrow_mut().node_mut().throttle.relief[throttle as usize].take();
+            let signal = handle.borrow_mut().node_mut().throttle.relief.remove(&throttle);
             signal.expect("only this task ends the wait").raise();
         });
     }

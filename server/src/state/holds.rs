@@ -58,7 +58,7 @@ bitflags::bitflags! {
         const STREAM = 1 << 20;
         /// Like `STREAM`, except on a link that is ending and only has to apply what has arrived.
         const STREAM_INTAKE = 1 << 21;
-        /// A write on a replica that is not part of the primary's stream.
+        /// Any write outside the primary's stream, even one admitted before the node was demoted.
         const LOCAL_WRITE = 1 << 22;
         /// A command that needs the keys of a script.
         const SCRIPT_KEYS = 1 << 23;
@@ -74,7 +74,7 @@ bitflags::bitflags! {
         const COMMIT = 1 << 28;
         /// Telling clients that the node is a replica.
         const SHOW_REPLICA = 1 << 29;
-        /// A write on a replica that comes from one of its clients.
+        /// Admitting a new write from a replica's client.
         const REPLICA_CLIENT_WRITE = 1 << 30;
 
         /// The actions that every pause of clients forbids.
@@ -190,7 +190,7 @@ causes! {
 
 /// A consumer of writes that can fall behind. Unlike a hold, it has no start and end: each write asks
 /// whether it would add to a full queue. Writes are checked in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Throttle {
     /// The target of a slot migration, for writes to those slots.
     Export,
