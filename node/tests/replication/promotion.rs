@@ -180,6 +180,31 @@ fn failover_picks_an_up_to_date_replica() {
     }
 }
 
+/// Regression: FAILOVER must not promote a Redis that has acknowledged a write without applying it.
+#[test]
+fn a_failover_to_a_replica_that_has_discarded_writes_is_aborted_until_its_counter_is_reset() {
+    let mut old = Server::Ours(2).node();
+    let new = Server::Redis.node();
+    follow(&new, &old);
+    wait_until_caught_up(&old, &new);
+    let mut client = old.connect();
+    assert_eq!(client.run("JSON.SET document $ 1"), Reply::ok());
+    assert_eq!(client.run("FAILOVER"), Reply::ok());
+    assert!(old.wait_for_log("has discarded 1 replicated commands"));
+    eventually("the failover is over", || {
+        (old.info("master_failover_state") == "no-failover").then_some(())
+    });
+    wait_for_role(&old, "master");
+    assert_eq!(new.info("role"), "slave");
+    assert_eq!(client.run("DEL document").integer(), 1);
+
+    wait_for_link(&new);
+    wait_until_caught_up(&old, &new);
+    assert_eq!(new.connect().run("CONFIG RESETSTAT"), Reply::ok());
+    assert_eq!(client.run("FAILOVER"), Reply::ok());
+    wait_for_role(&new, "master");
+}
+
 /// Waits until the FAILOVER from `old` to `new` has finished and their roles are swapped. Asserts
 /// that further writes to `new` reach `old` and `sibling`, which still replicates `old`, without
 /// another full sync.

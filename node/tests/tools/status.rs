@@ -88,6 +88,16 @@ fn a_replica_set_has_problems_only_while_their_causes_last() {
 }
 
 #[test]
+fn a_replica_that_has_discarded_a_write_is_a_risk() {
+    let primary = Server::Ours(2).node();
+    let replica = Server::Redis.node();
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+    run_all(&mut primary.connect(), &["JSON.SET document $ 1"]);
+    expect(&primary, RISK, "discarded-writes");
+}
+
+#[test]
 fn a_node_that_cannot_be_asked_is_a_finding() {
     for kind in KINDS {
         let mut nodes = group(kind);

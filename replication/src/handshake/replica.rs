@@ -22,6 +22,9 @@
 //! their release with HELLO, which unlike INFO needs no permission. That, and some of Redis's
 //! directives, determine the other [`PrimaryFacts`].
 //!
+//! Redis and Valkey acknowledge replicated commands that they have discarded, such as those of a
+//! missing module. Before PSYNC FAILOVER, they are therefore asked with INFO whether they have.
+//!
 //! The socket, timeouts and acting on the outcome are up to the caller.
 //!
 //! Source: captured handshakes of Redis 7.0, 8.0 and Valkey 9.1 replicas; their `src/replication.c`
@@ -155,6 +158,12 @@ pub enum HandshakeError {
     /// The target refused to take over. Holds its reply to PSYNC FAILOVER.
     #[error("{}: {}", log_text::FAILOVER_REJECTED, .0)]
     FailoverRefused(String),
+    /// The target of a failover has not applied this many commands of its replication stream.
+    #[error(
+        "The target of the FAILOVER has discarded {0} replicated commands, which its log marks as \
+         CRITICAL. To lose them and fail over anyway, run CONFIG RESETSTAT on it first"
+    )]
+    TargetLacksWrites(u64),
     /// The primary's reply to the replication handshake command `to` was not understood.
     #[error("The primary's reply to {to} is invalid: {answer}")]
     Unexpected { to: &'static str, answer: String },
@@ -175,6 +184,7 @@ enum Command {
     Required(&'static str),
     Hello,
     Settings,
+    Statistics,
     Psync,
 }
 
@@ -186,6 +196,7 @@ impl Command {
             Command::Replconf(name) | Command::Required(name) => name,
             Command::Hello => "HELLO",
             Command::Settings => "CONFIG GET",
+            Command::Statistics => "INFO",
             Command::Psync => "PSYNC",
         }
     }
@@ -269,13 +280,13 @@ impl Handshake {
         let mut taken = 0;
         while let Some(&awaited) = self.awaited.front() {
             let mut rest = &bytes[taken..];
-            if matches!(awaited, Command::Hello | Command::Settings) {
+            if matches!(awaited, Command::Hello | Command::Settings | Command::Statistics) {
                 let reply = self.parser.next(&mut rest).map_err(|error| {
                     HandshakeError::Unexpected { to: awaited.name(), answer: error.to_string() }
                 })?;
                 taken = bytes.len() - rest.len();
                 let Some(reply) = reply else { break };
-                self.handle_description(awaited, &reply);
+                self.handle_description(awaited, &reply)?;
                 continue;
             }
             let end = memchr::memchr(b'\n', &rest[..rest.len().min(LINE_BYTES_MAX)]);
@@ -297,9 +308,13 @@ impl Handshake {
         Ok(taken)
     }
 
-    /// Handles the reply to HELLO or CONFIG GET.
-    fn handle_description(&mut self, to: Command, reply: &Value) {
-        if to == Command::Settings {
+    /// Handles the reply to HELLO, CONFIG GET or INFO.
+    fn handle_description(&mut self, to: Command, reply: &Value) -> Result<(), HandshakeError> {
+        if to == Command::Statistics {
+            if let Some(count @ 1..) = discarded_commands(reply) {
+                return Err(HandshakeError::TargetLacksWrites(count));
+            }
+        } else if to == Command::Settings {
             self.primary.handle_settings(reply);
         } else if self.primary.dialect == Some(Dialect::Valkey) {
             self.primary = PrimaryFacts::of_valkey(reply);
@@ -313,6 +328,7 @@ impl Handshake {
         if self.awaited.is_empty() {
             self.ask();
         }
+        Ok(())
     }
 
     fn handle_answer(&mut self, to: Command, line: &[u8]) -> Result<(), HandshakeError> {
@@ -362,11 +378,17 @@ impl Handshake {
                     let unknown = || HandshakeError::UnknownDialect(text());
                     self.primary = PrimaryFacts::of_ringfort(&line[1..]).ok_or_else(unknown)?;
                 }
+                let is_other_product = name == VERSION && (is_error || line == b"+OK");
+                if is_other_product && self.config.failover {
+                    self.command(Command::Statistics, &["INFO", "stats"]);
+                }
                 if self.awaited.is_empty() {
                     self.ask();
                 }
             }
-            Command::Hello | Command::Settings => unreachable!("its reply is not a line"),
+            Command::Hello | Command::Settings | Command::Statistics => {
+                unreachable!("its reply is not a line")
+            }
             Command::Psync if is_error => self.handle_refusal(line, text())?,
             Command::Psync => {
                 let outcome = parse_outcome(line).filter(|outcome| self.is_expected(*outcome));
@@ -485,6 +507,13 @@ impl Handshake {
         self.awaited.push_back(command);
         ringfort_resp::encode::write_command(&mut self.send, words.iter().map(AsRef::as_ref));
     }
+}
+
+/// Returns the number of failed commands of the replication stream in a reply to INFO, or `None` if
+/// INFO was refused.
+fn discarded_commands(info: &Value) -> Option<u64> {
+    let mut lines = str::from_utf8(info.bytes()?).ok()?.lines();
+    lines.find_map(|line| line.strip_prefix("unexpected_error_replies:"))?.parse().ok()
 }
 
 /// Parses a positive reply to PSYNC, or the line with which Valkey answers SYNC on its RDB channel.

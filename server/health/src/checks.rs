@@ -57,6 +57,7 @@ fn of_node(info: &Info) -> Vec<Problem> {
         restart,
         good_replicas,
         link,
+        discarded_writes,
         quorum,
         cluster,
     ];
@@ -245,6 +246,13 @@ fn link(info: &Info) -> Option<Problem> {
     }))
 }
 
+/// Such a replica still acknowledges the whole stream, so its primary cannot tell.
+fn discarded_writes(info: &Info) -> Option<Problem> {
+    let count = info.number("unexpected_error_replies");
+    let text = format!("has failed to apply {count} of its primary's commands");
+    (count > 0 && !is_primary(info)).then(|| Check::DiscardedWrites.risk(text))
+}
+
 fn lag(info: &Info, replica: &str) -> Option<Problem> {
     if text_in(replica, "state") != "online" {
         return None;
@@ -406,6 +414,8 @@ mod tests {
         (&["tls_ca_cert_serial:1 tls_ca_cert_expires_in_seconds:9000000"], ""),
         (&["master_link_status:down", REPLICA], "risk link-down"),
         (&["master_link_status:down master_sync_in_progress:1", REPLICA], "risk full-sync"),
+        (&["master_link_status:up unexpected_error_replies:1", REPLICA], "risk discarded-writes"),
+        (&["unexpected_error_replies:1"], ""),
         (&["slave0:state=online,offset=0,lag=10"], "risk replica-lag"),
         (&["slave0:state=wait_bgsave,offset=0,lag=10"], ""),
         (

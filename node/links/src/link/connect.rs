@@ -353,7 +353,9 @@ fn is_channel(cx: &impl Context, index: ConnectionId) -> bool {
 fn note_failure(cx: &mut impl Context, error: &HandshakeError) {
     match error {
         HandshakeError::Invited => return join::accept_invitation(cx),
-        HandshakeError::FailoverRefused(_) => failover::answered(cx, false),
+        HandshakeError::FailoverRefused(_) | HandshakeError::TargetLacksWrites(_) => {
+            failover::answered(cx, false);
+        }
         _ => {}
     }
     ringfort_server::warning!("{error}");

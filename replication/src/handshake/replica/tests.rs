@@ -219,7 +219,7 @@ fn the_main_connection_joins_the_snapshot_of_a_dual_channel() {
 
 #[test]
 fn psync_requests_the_byte_after_the_offset() {
-    let answers = "+OK\r\n-ERR no\r\n+OK\r\n";
+    let answers = "+OK\r\n-ERR no\r\n+redis\r\n";
     let ask = SyncRequest::Continue { replid: replid(), offset: 41 };
     let failover = ReplicaHandshakeConfig { ask, failover: true, ..config() };
     assert_eq!(introduced(failover, answers).1, format!("PSYNC {ID} 42 FAILOVER"));
@@ -313,12 +313,31 @@ fn errors_to_ping_and_auth_end_the_attempt() {
 
 #[test]
 fn psync_failover_error_is_reported_as_refusal() {
-    let (mut handshake, _) =
-        introduced(ReplicaHandshakeConfig { failover: true, ..config() }, "+OK\r\n+OK\r\n+OK\r\n");
+    let (mut handshake, _) = introduced(
+        ReplicaHandshakeConfig { failover: true, ..config() },
+        "+OK\r\n+OK\r\n+redis\r\n",
+    );
     let answer = "-ERR PSYNC FAILOVER replid must match my replid.";
     let result = handshake.receive(format!("{answer}\r\n").as_bytes());
     assert_eq!(result, Err(HandshakeError::FailoverRefused(answer.into())));
     assert_eq!((handshake.poll_send(), handshake.poll_outcome()), (None, None));
+}
+
+#[test]
+fn another_product_is_asked_to_take_over_unless_it_reports_discarded_commands() {
+    let statistics = |count| format!("$37\r\n# Stats\r\nunexpected_error_replies:{count}\r\n\r\n");
+    for (answer, expected) in [
+        (statistics(0), Ok("PSYNC ? -1 FAILOVER")),
+        ("-NOPERM\r\n".to_owned(), Ok("PSYNC ? -1 FAILOVER")),
+        (statistics(2), Err(HandshakeError::TargetLacksWrites(2))),
+    ] {
+        let config = ReplicaHandshakeConfig { failover: true, ..config() };
+        let (mut handshake, request) = introduced(config, "+OK\r\n+OK\r\n+OK\r\n");
+        assert_eq!(request, "INFO stats");
+        let result = handshake.receive(answer.as_bytes()).map(|_| sent(&mut handshake));
+        assert_eq!(result, expected.map(str::to_owned));
+        assert_eq!(handshake.poll_send(), None);
+    }
 }
 
 /// Feeds the primary's replies `wire` to a new handshake in chunks split at `cuts`, as a socket
