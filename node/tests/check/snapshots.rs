@@ -209,3 +209,18 @@ fn finds_a_duplicate_after_millions_of_keys() {
     let told = format!("duplicate key at offset {}", 9 + 8 * 1_800_100);
     CheckDirectory::new().check("dump.rdb", rdb(&entries)).is(1, &[&told]);
 }
+
+#[test]
+fn the_search_for_duplicates_ends_with_a_warning_without_room_in_tmpdir() {
+    let mut entries = Vec::new();
+    for number in 0..1_900_000_u32 {
+        entries.extend(b"\0\x04");
+        entries.extend(number.to_le_bytes());
+        entries.extend(b"\x01v");
+    }
+    let desk = CheckDirectory::new();
+    desk.put("dump.rdb", rdb(&entries));
+    let mut command = Command::new(built_binary());
+    command.args(["check", "dump.rdb"]).env("TMPDIR", desk.path("missing"));
+    desk.run(&mut command, "").is(0, &["none among the first 1800000", "needs room in $TMPDIR"]);
+}

@@ -722,3 +722,36 @@ fn demoted_target_does_not_write_to_the_replication_log() {
     assert_same_data(&[replica, to]);
     assert_eq!(syncs(replica).full, 0);
 }
+
+#[test]
+fn a_replica_does_not_list_the_imports_of_its_primary() {
+    let nodes = cluster(&[OURS, OURS], &[(OURS, 1)]);
+    let (from, to, replica) = (&nodes[0], &nodes[1], &nodes[2]);
+    fill(from, 1000);
+    assert_eq!(from.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1"), Reply::ok());
+    begin_move(from, to, 3300, 3300);
+    let mut client = replica.connect();
+    eventually("the keys reach the replica", || {
+        (client.run("CLUSTER COUNTKEYSINSLOT 3300").integer() == 1000).then_some(())
+    });
+    assert_eq!(to.connect().run("CLUSTER GETSLOTMIGRATIONS").members().len(), 1);
+    assert_eq!(client.run("CLUSTER GETSLOTMIGRATIONS").members(), []);
+}
+
+#[test]
+fn a_second_migration_waits_until_the_first_has_sent_its_snapshot() {
+    let nodes = cluster(&[OURS, OURS], &[]);
+    let mut client = nodes[0].connect();
+    config_set(&nodes[0], "cluster-node-timeout", "600000");
+    let to = id(&nodes[1]);
+    let mut states = || -> Vec<String> {
+        let moves = client.run("CLUSTER GETSLOTMIGRATIONS");
+        moves.members().iter().map(|each| each.field("state").text()).collect()
+    };
+    let stopped = Stopped::stop(&nodes[1]);
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {to} SLOTSRANGE 1 1 NODE {to}");
+    assert_eq!(nodes[0].connect().run(&order), Reply::ok());
+    assert_eq!(states(), ["waiting-to-snapshot", "snapshotting"]);
+    drop(stopped);
+    eventually("both migrations succeed", || (states() == ["success"; 2]).then_some(()));
+}

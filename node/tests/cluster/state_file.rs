@@ -3,8 +3,14 @@
 
 use std::fs;
 
-use crate::common::cluster::{OURS, cluster, id, member, slots, wait_until_settled};
-use crate::common::{Node, Reply, eventually};
+use crate::common::append_only::wait_for_info;
+use crate::common::cluster::{
+    OURS, cluster, cluster_field, id, join, member, slots, wait_until_settled,
+};
+use crate::common::disk::InjectedDiskFault::ClusterStateSyncHangs;
+use crate::common::disk::on_faulty_disk;
+use crate::common::replication::config_set;
+use crate::common::{Client, Node, Reply, eventually};
 
 #[test]
 fn node_keeps_its_id_and_slots_after_a_restart() {
@@ -73,4 +79,54 @@ fn nodes_conf_is_locked_by_its_node() {
     let (status, log) = member(OURS).in_directory_of(&node).refused();
     assert!(!status.success());
     assert!(log.contains("Another node has locked"), "{log}");
+}
+
+/// Makes the node's next fsync of nodes.conf hang. Returns the client that waits for it.
+fn hang_in_fsync(node: &Node) -> Client {
+    ClusterStateSyncHangs.begin(node);
+    let mut client = node.connect();
+    client.send_command(&["CLUSTER", "SAVECONFIG"]);
+    let mark = node.directory().join("ClusterStateSyncIsHanging");
+    eventually("the fsync hangs", || mark.exists().then_some(()));
+    client
+}
+
+#[test]
+fn a_slow_fsync_of_nodes_conf_stops_heartbeats_and_pauses_writes() {
+    let nodes = [on_faulty_disk(member(OURS)).node(), member(OURS).node()];
+    join(&nodes, &[]);
+    for node in &nodes {
+        config_set(node, "cluster-node-timeout", "500");
+    }
+    let mut saver = hang_in_fsync(&nodes[0]);
+    wait_for_info(&nodes[0], "paused_reason", "role_unconfirmed");
+    assert_eq!(nodes[0].info("paused_actions"), "write");
+    let mut observer = nodes[1].connect();
+    eventually("the other node misses the heartbeats", || {
+        observer.run("CLUSTER NODES").text().contains("master,fail").then_some(())
+    });
+    config_set(&nodes[1], "cluster-node-timeout", "60000");
+    ClusterStateSyncHangs.end(&nodes[0]);
+    assert_eq!(saver.read(), Reply::ok());
+    wait_for_info(&nodes[0], "paused_reason", "none");
+}
+
+/// Regression: such a message was only logged.
+#[test]
+fn a_message_that_is_dropped_during_a_slow_fsync_of_nodes_conf_is_counted() {
+    let mut nodes = [on_faulty_disk(member(OURS)).node(), member(OURS).node()];
+    join(&nodes, &[]);
+    // PUBLISH would wait once the slow fsync has paused writes.
+    config_set(&nodes[0], "cluster-node-timeout", "600000");
+    let mut client = nodes[0].connect();
+    let mut saver = hang_in_fsync(&nodes[0]);
+    // A shard's messages use no link here, so no link can drop them.
+    let filler = "x".repeat(64 << 20);
+    for message in [&filler, "dropped"] {
+        assert_eq!(client.call(&["SPUBLISH", "{b}news", message]), Reply::Integer(0));
+    }
+    assert!(nodes[0].wait_for_log("Dropping Pub/Sub messages of the cluster bus"));
+    ClusterStateSyncHangs.end(&nodes[0]);
+    assert_eq!(saver.read(), Reply::ok());
+    assert_eq!(cluster_field(&mut client, "total_cluster_links_buffer_limit_exceeded"), "1");
 }

@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
+use crate::common::newer_peers::NewerPeer;
 use crate::common::ports::free_port;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
@@ -486,4 +487,17 @@ fn a_cached_connection_does_not_notice_a_changed_password() {
     assert_eq!(admin.run("CONFIG SET requirepass new"), Reply::ok());
     assert_eq!(migrate(&mut client, &target, "second 0 60000 AUTH old"), Reply::ok());
     assert_eq!(admin.run("EXISTS first second").integer(), 2);
+}
+
+#[test]
+fn a_stream_with_idempotent_messages_cannot_migrate_to_valkey() {
+    let Some(valkey) = NewerPeer::Valkey.start() else { return };
+    let (source, target) = (Node::ringfort(1), valkey.node());
+    let mut client = source.connect();
+    assert!(!client.run("XADD plain * field value").is_error());
+    assert!(!client.run("XADD idempotent IDMP producer first * field value").is_error());
+    assert_eq!(migrate(&mut client, &target, "plain 0 60000"), Reply::ok());
+    let refusal = migrate(&mut client, &target, "idempotent 0 60000");
+    assert!(refusal.error().contains("Target instance replied with error"), "{refusal}");
+    assert_eq!(client.run("XLEN idempotent").integer(), 1);
 }

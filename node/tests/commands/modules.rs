@@ -289,3 +289,26 @@ fn top_k_counts_stop_at_the_largest_32_bit_number() {
         [Reply::Integer(u32::MAX.into())]
     );
 }
+
+/// Redis propagates only the header.
+#[test]
+fn cf_loadchunk_propagates_all_chunks() {
+    let primary = Server::Ours(1).node();
+    let replica = replica_of(&primary, Server::Ours(1));
+    let mut client = primary.connect();
+    run(&mut client, "CF.ADD original item");
+    let mut cursor = 0;
+    loop {
+        let chunk = client.run(&format!("CF.SCANDUMP original {cursor}"));
+        cursor = chunk.members()[0].integer();
+        if cursor == 0 {
+            break;
+        }
+        let Reply::Bulk(bytes) = &chunk.members()[1] else { panic!("{chunk}") };
+        let position = cursor.to_string();
+        let load: [&[u8]; 4] = [b"CF.LOADCHUNK", b"copy", position.as_bytes(), bytes];
+        assert_eq!(client.call(&load), Reply::ok());
+    }
+    wait_until_caught_up(&primary, &replica);
+    assert_eq!(replica.connect().run("CF.EXISTS copy item").integer(), 1);
+}

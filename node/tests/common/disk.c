@@ -32,8 +32,17 @@ ssize_t writev(int fd, const struct iovec *pieces, int count) {
     return -1;
 }
 
+/* The file ClusterStateSyncIsHanging tells the test that the fault has taken effect. */
+static void hang_on_cluster_state(int fd) {
+    char path[PATH_MAX];
+    if (!is_told("ClusterStateSyncHangs") || increment(fd, path) || !strstr(path, "nodes.conf")) return;
+    close(creat("ClusterStateSyncIsHanging", 0600));
+    while (is_told("ClusterStateSyncHangs")) usleep(1000);
+}
+
 int fsync(int fd) {
     struct stat file;
+    hang_on_cluster_state(fd);
     if (!is_told("DirectorySyncUnsupported") || fstat(fd, &file) || !S_ISDIR(file.st_mode))
         return syscall(SYS_fsync, fd);
     errno = EINVAL;
@@ -43,6 +52,7 @@ int fsync(int fd) {
 int fdatasync(int fd) {
     char path[PATH_MAX];
     struct stat before;
+    hang_on_cluster_state(fd);
     const char *name = increment(fd, path);
     if (!name || fstat(fd, &before)) return syscall(SYS_fdatasync, fd);
     while (is_told("SyncHangs")) usleep(1000);

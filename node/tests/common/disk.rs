@@ -11,6 +11,8 @@ pub enum InjectedDiskFault {
     WriteFails,
     SyncFails,
     SyncHangs,
+    /// Affects nodes.conf instead of the AOF.
+    ClusterStateSyncHangs,
     DirectorySyncUnsupported,
 }
 

@@ -3,7 +3,7 @@
 
 use crate::common::cluster::{OURS, member};
 use crate::common::http::{AS_ANN, AS_DEFAULT, Metrics, get, request, response};
-use crate::common::replication::config_set;
+use crate::common::replication::{Stopped, config_set};
 use crate::common::tls::{CertificateDirectory, USUAL, connect_as};
 use crate::common::users::set_ann;
 use crate::common::{Node, Reply, Start, eventually};
@@ -244,4 +244,25 @@ fn client_certificate_authenticates_an_http_request() {
         Metrics::in_response(response(ann)).sum("ringfort_tls_server_cert_expires_in_seconds")
             > 0.0
     );
+}
+
+#[test]
+fn requests_beyond_32_at_a_time_get_503() {
+    let node = Node::ringfort(2);
+    // Requests that arrive together nearly always overlap, but nothing holds them.
+    let answered = eventually("a request is refused", || {
+        let mut http_clients: Vec<_> = (0..64).map(|_| node.connect()).collect();
+        let stopped = Stopped::stop(&node);
+        for http_client in &mut http_clients {
+            http_client.send(&request("/metrics", &[]));
+        }
+        drop(stopped);
+        let responses = http_clients.into_iter().map(response);
+        let (answered, refused): (Vec<_>, Vec<_>) = responses.partition(|it| it.status == 200);
+        let refusal = refused.first()?;
+        assert_eq!(refusal.status, 503);
+        assert!(refusal.body.contains("Too many requests"), "{}", refusal.body);
+        Some(answered.len())
+    });
+    assert!(answered >= 32, "{answered} requests were answered");
 }

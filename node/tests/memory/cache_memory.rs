@@ -485,3 +485,24 @@ fn resident_memory_stays_near_maxmemory_while_value_sizes_shift() {
         );
     }
 }
+
+/// Regression: keys without a TTL are meant to last, but the node continued without a snapshot.
+#[test]
+fn a_save_that_is_aborted_for_the_container_stops_writes_under_a_volatile_policy() {
+    let container = MemoryLimit::new(112 * MB);
+    let start = cache(1, 64 * MB).option("--rdb-key-save-delay", "1000000");
+    let mut node = container.apply_to(start).node();
+    config_set(&node, "maxmemory-policy", "volatile-lru");
+    let mut client = node.connect();
+    let value = Random::new(1).bytes(10_000);
+    let command: [&[u8]; 4] = [b"SET", &value, b"EX", b"10000"];
+    write_all(&mut client, &command, (0..8000).map(|number| format!("old:{number}")));
+    assert!(!client.run("BGSAVE").is_error());
+    eventually("the snapshot begins", || (number(&node, "snapshot_cuts") > 0).then_some(()));
+    write_all(&mut client, &command, (0..13_000).map(|number| format!("new:{number}")));
+    assert!(node.wait_for_log("no longer fit the container's memory limit"));
+    wait_for_info(&node, "rdb_last_bgsave_status", "err");
+    config_set(&node, "save", "3600 1");
+    let refusal = client.run("SET key value");
+    assert!(refusal.error().starts_with("MISCONF"), "{refusal}");
+}

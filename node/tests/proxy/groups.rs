@@ -544,3 +544,13 @@ fn a_moving_slot_needs_the_source_of_every_script() {
         reply.error().contains("while its slot is moving").then_some(())
     });
 }
+
+#[test]
+fn a_rebuilt_slot_map_warns_of_slots_with_keys_at_several_groups() {
+    let nodes = [0; 2].map(|_| Server::Ours(1).node());
+    assert_eq!(nodes[0].connect().run("SET {t}first 1"), Reply::ok());
+    assert_eq!(nodes[1].connect().run("SET {t}second 2"), Reply::ok());
+    let mut proxy = proxy_for_groups(&nodes.each_ref(), &[]);
+    assert!(proxy.wait_for_log("1 slots have keys at several groups"));
+    assert_eq!(proxy.connect().run("EXISTS {t}first {t}second").integer(), 1);
+}

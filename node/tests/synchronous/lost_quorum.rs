@@ -8,7 +8,7 @@ use super::shard::{
     state_file, trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status,
     write_keys,
 };
-use crate::common::append_only::{kill, run_all};
+use crate::common::append_only::{kill, run_all, wait_for_info};
 use crate::common::replication::{
     Server, Stopped, assert_same_data, config_set, follow, promote, wait_until_caught_up,
 };
@@ -188,4 +188,12 @@ fn quorum_commands_are_refused_in_the_wrong_role() {
         assert_error(&node.connect().run(line), error);
     }
     assert!(!state_file(&asynchronous).exists());
+}
+
+#[test]
+fn info_names_a_missing_quorum_as_the_reason_of_a_pause() {
+    let primary = member(1).node();
+    wait_for_info(&primary, "paused_reason", "awaiting_quorum");
+    let _replica = following(member(1), primary.port());
+    wait_for_info(&primary, "paused_reason", "none");
 }

@@ -7,10 +7,12 @@ use super::shard::{
     wait_for_members, wait_for_reason, write_keys,
 };
 use crate::common::append_only::{
-    LOAD_FUNCTION, aof_directory, kill, last_file, rewrite, run_all, wait_for_rewrite,
+    LOAD_FUNCTION, aof_directory, appending, kill, last_file, rewrite, run_all, wait_for_rewrite,
 };
 use crate::common::check::CheckDirectory;
-use crate::common::replication::{assert_same_data, config_set, offset, promote};
+use crate::common::replication::{
+    assert_same_data, config_set, offset, promote, wait_for_link, wait_until_caught_up,
+};
 use crate::common::{Node, Start, eventually};
 
 fn with_aof(appendfsync: &str, more: fn(Start) -> Start) -> [Node; 3] {
@@ -217,4 +219,29 @@ fn rdb_compat_drops_no_data_from_members() {
         assert!(client.run("HTTL hash FIELDS 1 field").members()[0].integer() > 0);
         assert_eq!(client.run("FUNCTION LIST").members().len(), 1);
     }
+}
+
+/// A restart in the configured directory would not find the latest AOF.
+#[test]
+fn a_node_that_changed_its_directory_before_it_joined_is_not_durable() {
+    let start = || member(1).option("--appendonly", "yes").option("--appendfsync", "always");
+    let nodes = shard_of([start(), start()]);
+    let moved = appending("always").option("--enable-protected-configs", "yes").node();
+    let elsewhere = moved.directory().join("elsewhere");
+    fs::create_dir(&elsewhere).unwrap();
+    config_set(&moved, "dir", elsewhere.to_str().unwrap());
+    let unmoved = appending("always").node();
+    for node in [&moved, &unmoved] {
+        follow_as_member(node, &nodes[0]);
+        wait_for_link(node);
+        config_set(node, "min-sync-replicas", "1");
+    }
+    wait_for_members(&[&nodes[0], &nodes[1], &moved, &unmoved]);
+    write_keys(&nodes[0], "kept");
+    for node in [&moved, &unmoved] {
+        wait_until_caught_up(&nodes[0], node);
+        wait_for_rewrite(&mut node.connect());
+    }
+    wait_for_field(&unmoved, "quorum_log_durable", "1");
+    assert_eq!(field(&moved, "quorum_log_durable"), "0");
 }

@@ -430,3 +430,48 @@ fn a_large_hash_with_field_ttls_is_restored_in_parts() {
     assert_eq!(digest(&target), digest(&source));
     assert!(target.connect().run("HTTL hash FIELDS 1 7").members()[0].integer() > 0);
 }
+
+#[test]
+fn a_restore_skips_keys_that_have_expired() {
+    let (source, target, directory) = (OURS.node(), OURS.node(), CheckDirectory::new());
+    let lines = ["DEBUG SET-ACTIVE-EXPIRE 0", "SET lasting 1", "SET expired 1 PXAT 1", "SAVE"];
+    run_all(&mut source.connect(), &lines);
+    let file = source.directory().join("dump.rdb");
+    run_in(&directory, &format!("restore {} {}", file.display(), target.address()))
+        .is(0, &["skipped 1 that had expired"]);
+    assert_eq!(target.connect().run("KEYS *").texts(), ["lasting"]);
+}
+
+#[test]
+fn a_restore_copies_a_pipe_to_tmpdir() {
+    let (source, directory) = (OURS.node(), CheckDirectory::new());
+    write_strings(from_ref(&source), 10);
+    run_in(&directory, &format!("backup {} backup", source.address())).is(0, &[]);
+    let line = "cat backup/dump.rdb | TMPDIR=spool $0 restore - --dry-run";
+    shell(&directory, line).is(1, &["cannot copy it to spool"]);
+    std::fs::create_dir(directory.path("spool")).unwrap();
+    shell(&directory, line).is(0, &["has 10 keys"]);
+}
+
+#[test]
+fn a_backup_warns_of_rdb_compat_9() {
+    let (source, directory) = (OURS.node(), CheckDirectory::new());
+    run_in(&directory, &format!("backup {} full", source.address())).is(0, &[]).lacks("rdb-compat");
+    config_set(&source, "rdb-compat", "9");
+    run_in(&directory, &format!("backup {} reduced", source.address()))
+        .is(0, &["has rdb-compat 9, so the backup lacks"]);
+}
+
+#[test]
+fn a_sentinel_gets_the_same_credentials_as_the_nodes() {
+    let primary = OURS.start().option("--requirepass", "secret").node();
+    for (password, status, text) in [("secret", 0, "Backed up"), ("other", 1, "WRONGPASS")] {
+        let group = sentinel::GROUP;
+        let lines = format!("sentinel auth-pass {group} secret\nrequirepass {password}\n");
+        let settings = sentinel::Settings { lines, ..sentinel::Settings::with_quorum(1) };
+        let watcher = sentinel::watch(OURS, primary.port(), &settings);
+        let url = format!("redis://:secret@{}", watcher.address());
+        run_in(&CheckDirectory::new(), &format!("backup {url} backup --primary-name {group}"))
+            .is(status, &[text]);
+    }
+}

@@ -1,12 +1,16 @@
 //! `ringfort import --follow`.
 
+use std::os::unix::process::ExitStatusExt;
+
 use super::import::hosted;
 use super::support::*;
 use crate::common::append_only::run_all;
 use crate::common::check::CheckDirectory;
 use crate::common::cluster::{OURS, cluster, fail_over_to};
 use crate::common::node::Process;
-use crate::common::replication::{Server, Writer, config_set, digest, wait_until_caught_up};
+use crate::common::replication::{
+    Server, Stopped, Writer, config_set, digest, wait_until_caught_up,
+};
 use crate::common::{Node, Reply, Start, eventually};
 
 pub const FOLLOWING: &str = "Following the source's changes";
@@ -224,4 +228,19 @@ fn a_class_of_events_that_is_turned_off_causes_a_last_scan() {
         &["EVAL \"redis.call('set', 'a', 1) redis.call('hset', 'b', 1, 1) return 1\" 0"],
     );
     assert!(stop(tool, &source, &target).contains("Scanning again"));
+}
+
+#[test]
+fn a_second_signal_ends_an_import_that_cannot_finish() {
+    let source = with_events(Start::redis());
+    let (target, directory) = (OURS.node(), CheckDirectory::new());
+    let mut tool = follow(&directory, &source[0], &target);
+    let _stopped = Stopped::stop(&target);
+    write_strings(&source, 10);
+    // Signals that are sent in quick succession may arrive as one.
+    eventually("the import ends", || {
+        tool.signal(libc::SIGINT);
+        (!tool.is_running()).then_some(())
+    });
+    assert_eq!(tool.wait().signal(), Some(libc::SIGINT), "{}", tool.log());
 }

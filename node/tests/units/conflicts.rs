@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::append_only::{kill, run_all, wait_for_info};
 use crate::common::cluster::wait_until_replica_of;
-use crate::common::long_running::{HeldScript, start_endless_script};
+use crate::common::long_running::{HeldScript, kill_script, start_endless_script};
 use crate::common::replication::{
     Server, assert_same_data, config_set, follow, offset, promote, replica_of, wait_for_link,
     wait_until_caught_up,
@@ -257,4 +257,29 @@ fn a_promotion_completes_behind_a_queue_of_endless_scripts() {
         (count == SCRIPTS).then_some(())
     });
     promote(&replica);
+}
+
+#[test]
+fn a_script_that_a_promotion_interrupts_may_have_published() {
+    let [_primary, replica] = pair(Server::Ours(1));
+    let mut subscriber = replica.connect();
+    assert!(!subscriber.run("SUBSCRIBE news").is_error());
+    let script = HeldScript::start_around(&replica, "redis.call('PUBLISH', 'news', 'early')", "");
+    promote(&replica);
+    assert!(script.read().error().starts_with("TRYAGAIN"));
+    assert_eq!(subscriber.read().texts(), ["message", "news", "early"]);
+}
+
+#[test]
+fn a_fifth_script_waits_for_the_four_long_scripts_of_its_worker() {
+    let node = Node::ringfort(1);
+    config_set(&node, "busy-reply-threshold", "0");
+    let mut client = node.connect();
+    let _three = ["a", "b", "c"].map(|key| start_endless_script(&node, &[key]));
+    assert_eq!(client.call(&["EVAL", "return 4", "1", "e"]), Reply::Integer(4));
+    let _fourth = start_endless_script(&node, &["d"]);
+    client.send_command(&["EVAL", "return 5", "1", "e"]);
+    assert_eq!(client.read_within(Duration::from_millis(200)), None);
+    kill_script(&node);
+    assert_eq!(client.read(), Reply::Integer(5));
 }
