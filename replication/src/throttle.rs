@@ -235,4 +235,9 @@ mod tests {
             Priority::Log
         );
     }
+
+    #[test]
+    fn throttling_of_the_stream_starts_at_a_quarter_of_the_output_limit() {
+        assert_eq!(Limits::for_stream(64 * MB).bytes_max, 16 * MB);
+    }
 }

@@ -93,4 +93,16 @@ mod tests {
         };
         assert_eq!([0, 14, 28].map(&mut is_told), [false, true, false]);
     }
+
+    #[test]
+    fn the_validity_factor_does_not_apply_in_a_synchronous_shard() {
+        let is_too_old = |period: Option<u64>| {
+            let myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
+            let facts = DataFacts { is_whole: true, period, ..DataFacts::default() };
+            Machine::new(ClusterState::new(myself), Config::default(), facts, 1, 0)
+                .data_is_too_old()
+        };
+        assert!(is_too_old(None));
+        assert!(!is_too_old(Some(1)));
+    }
 }

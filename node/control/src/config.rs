@@ -95,3 +95,16 @@ pub fn endpoint(config: &Config) -> Endpoint {
         EndpointType::Unknown => Endpoint::Unknown,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_synchronous_shard_has_no_replica_to_spare_for_migration() {
+        let mut config = Config::default();
+        assert_eq!(machine_config(&config, 1, 16_379).migration_barrier, 1);
+        config.replication.min_sync_replicas = 1;
+        assert_eq!(machine_config(&config, 1, 16_379).migration_barrier, usize::MAX);
+    }
+}
