@@ -21,7 +21,8 @@ use crate::worker::{Worker, WorkerHandle};
 const BATCH_HASHES: usize = 64;
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Skipping a hash costs a lookup, during which the worker serves no client.
+/// Skipping a hash costs a lookup, during which the worker serves no client. With more unreadable
+/// hashes than this, the expired fields of other cold hashes stay until a command uses them.
 const SKIPPED_HASHES_MAX: usize = 1024;
 
 #[derive(Default)]

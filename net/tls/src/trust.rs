@@ -4,7 +4,8 @@
 //! The rules are OpenSSL's, with the options that Redis uses, so that one set of files admits the
 //! same peers in both servers. webpki cannot express them: it drops the constraints of a trust
 //! anchor, ignores key usage and the common name, and rejects version 1, `CA:TRUE` in a leaf and
-//! critical certificate policies. Signatures are still verified by rustls's crypto provider.
+//! critical certificate policies. Signatures are still verified by rustls's crypto provider, so a
+//! peer's chain may use any of its algorithms, including ML-DSA.
 //!
 //! Verification has two steps: [`store`] builds one chain, and [`chain`] checks it.
 //!

@@ -81,6 +81,7 @@ fn is_atomic(session: &mut Session, from: &Member, to: &Member) -> Result<bool> 
     Ok(is_able(from)? && is_able(to)?)
 }
 
+/// `--wait` does not limit a migration that is under way, because that takes as long as its data.
 fn move_atomically(session: &mut Session, from: &Member, to: &Member, slots: &[u16]) -> Result<()> {
     let mut attempts = 0;
     retry(session.wait, || {
