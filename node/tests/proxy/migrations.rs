@@ -77,3 +77,18 @@ fn a_key_in_transit_is_listed_once() {
     migrate(&nodes[0], &nodes[1], "{b}key", "COPY");
     assert_eq!(client.run("KEYS *").texts(), ["{b}key"]);
 }
+
+#[test]
+fn scan_fails_while_a_new_node_imports_its_first_slot_key_by_key() {
+    let nodes = cluster_with_a_new_node();
+    let proxy = proxy_for_cluster(&nodes[..1], &["timeout 500"]);
+    let mut client = proxy.connect();
+    assert_eq!(nodes[0].connect().run("SET {b}key 1"), Reply::ok());
+    eventually("SCAN succeeds", || (!client.run("SCAN 0").is_error()).then_some(()));
+    open_slot(&nodes[0], &nodes[1]);
+    migrate(&nodes[0], &nodes[1], "{b}key", "");
+    // On a busy machine, the error can also be a timeout.
+    eventually("SCAN names the import", || {
+        client.run("SCAN 0 COUNT 100000").error().contains("importing its first slot").then_some(())
+    });
+}

@@ -129,3 +129,15 @@ fn a_frozen_primary_refuses_writes_that_follow_replicaof() {
         assert_follows(&old, &new, admin);
     }
 }
+
+#[test]
+fn a_replica_that_connects_during_a_promotion_has_to_try_again() {
+    let primary = OURS.node();
+    let (promoted, mut promoter) = start_delayed_promotion(&primary);
+    let refusal = promoted.connect().run("PSYNC ? -1");
+    assert!(refusal.error().starts_with("NOMASTERLINK"), "{refusal}");
+    kill_script(&promoted);
+    assert_eq!(promoter.read(), Reply::ok());
+    let reply = promoted.connect().run("PSYNC ? -1");
+    assert!(reply.text().starts_with("FULLRESYNC"), "{reply}");
+}

@@ -348,3 +348,27 @@ fn a_primary_under_sentinels_hands_over_before_it_stops() {
     assert_eq!(nodes[1].info("role"), "master");
     pod(&sentinel, "start").is(0, &[&format!("127.0.0.1 {} 1", nodes[1].port())]);
 }
+
+#[test]
+fn a_replica_priority_of_100_releases_a_primary_that_waits_for_a_lost_pod() {
+    let mut nodes = [(); 3].map(|()| appending("always").option("--replica-priority", "0").node());
+    let sentinel = sentinel_of(&nodes[0]);
+    write_strings(&nodes[..1], 10);
+    follow(&nodes[1], &nodes[0]);
+    wait_for_link(&nodes[1]);
+    kill(&mut nodes[2]);
+    kill(&mut nodes[0]);
+    std::fs::remove_dir_all(nodes[0].directory().join("appendonlydir")).unwrap();
+    let line = format!(
+        "pod {} --members {} --sentinels {} --volume {} start",
+        nodes[0].address(),
+        listed(&nodes, ","),
+        sentinel.address(),
+        nodes[0].directory().display()
+    );
+    let directory = CheckDirectory::new();
+    let mut primary = spawn_in(&directory, &line);
+    await_line(&mut primary, "which may have some, does not answer");
+    assert_eq!(nodes[1].connect().run("CONFIG SET replica-priority 100").text(), "OK");
+    await_line(&mut primary, "so the sentinels must promote a replica");
+}
