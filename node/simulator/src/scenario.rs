@@ -126,6 +126,8 @@ impl Scenario {
             "repl-diskless-sync-delay 0",
             "repl-backlog-size 64kb",
             "repl-timeout 1000",
+            // Beside slow scripts, a query may wait for several scans. `STANDSTILL_US_MAX` bounds that.
+            "search-timeout 0",
             // Low enough to throttle writers, but never enforced.
             "client-output-buffer-limit replica 0 256kb 100000",
             "rdb-key-save-delay 500",

@@ -117,7 +117,11 @@ impl Run {
             && plan.step.is_none()
             && matches!(load, Load::LongRead | Load::LongWrite);
         let busy = self.end_unless(busy, load.must_yield() || has_idle_successor);
-        self.retry_for(EVENT_US_MAX, "a replica takes over", |run| run.accepts_write(0));
+        // If such a script starts after the promotion, it locks the whole node, as on any primary.
+        let may_block_writes = load == Load::UndeclaredScript && plan.step.is_some();
+        self.retry_for(EVENT_US_MAX, "a replica takes over", |run| {
+            if may_block_writes { run.has_promoted_replica(0) } else { run.accepts_write(0) }
+        });
         self.end_deliveries();
         self.end(busy, plan);
     }
@@ -295,6 +299,11 @@ impl Run {
             self.end_load(busy);
         }
         self.kill_scripts(plan.host);
+    }
+
+    fn has_promoted_replica(&self, shard: usize) -> bool {
+        let mut nodes = self.primaries(shard).into_iter().map(|host| self.node(host));
+        nodes.any(|node| !node.shared.history.is_replica() && !node.is_paused_for_failover())
     }
 
     fn accepts_write(&mut self, shard: usize) -> bool {
