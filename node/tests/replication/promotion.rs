@@ -190,7 +190,7 @@ fn a_failover_to_a_replica_that_has_discarded_writes_is_aborted_until_its_counte
     let mut client = old.connect();
     assert_eq!(client.run("JSON.SET document $ 1"), Reply::ok());
     assert_eq!(client.run("FAILOVER"), Reply::ok());
-    assert!(old.wait_for_log("has discarded 1 replicated commands"));
+    assert!(old.wait_for_log("reports 1 failed commands"));
     eventually("the failover is over", || {
         (old.info("master_failover_state") == "no-failover").then_some(())
     });

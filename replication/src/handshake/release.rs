@@ -29,6 +29,8 @@ pub struct PrimaryFacts {
     pub filter_defaults: Option<FilterDefaults>,
     /// The primary has directives for filters, and has not reported their values.
     pub hides_filter_defaults: bool,
+    /// The target of a failover has not reported whether it has discarded replicated commands.
+    pub hides_discarded_writes: bool,
 }
 
 impl PrimaryFacts {
@@ -73,6 +75,7 @@ impl PrimaryFacts {
             // arguments leave its defaults unknown.
             filter_defaults: of_arguments.filter(|values| !has_directives || !values.is_standard()),
             hides_filter_defaults: has_directives,
+            hides_discarded_writes: false,
         }
     }
 

@@ -155,13 +155,15 @@ pub enum HandshakeError {
     /// A later release has named a dialect that this one lacks. Holds its reply.
     #[error("The primary's writes have the unknown dialect '{0}'. Upgrade this node")]
     UnknownDialect(String),
-    /// The target refused to take over. Holds its reply to PSYNC FAILOVER.
+    /// The target refused to take over. Holds its error reply.
     #[error("{}: {}", log_text::FAILOVER_REJECTED, .0)]
     FailoverRefused(String),
-    /// The target of a failover has not applied this many commands of its replication stream.
+    /// The target of a failover has not applied this many commands of its replication stream. A full
+    /// sync does not reset that count.
     #[error(
-        "The target of the FAILOVER has discarded {0} replicated commands, which its log marks as \
-         CRITICAL. To lose them and fail over anyway, run CONFIG RESETSTAT on it first"
+        "The target of the FAILOVER reports {0} failed commands, which its log marks as CRITICAL. \
+         Unless it has had a full sync since, it may lack writes. To fail over anyway, run CONFIG \
+         RESETSTAT on it first"
     )]
     TargetLacksWrites(u64),
     /// The primary's reply to the replication handshake command `to` was not understood.
@@ -311,9 +313,7 @@ impl Handshake {
     /// Handles the reply to HELLO, CONFIG GET or INFO.
     fn handle_description(&mut self, to: Command, reply: &Value) -> Result<(), HandshakeError> {
         if to == Command::Statistics {
-            if let Some(count @ 1..) = discarded_commands(reply) {
-                return Err(HandshakeError::TargetLacksWrites(count));
-            }
+            self.handle_statistics(reply)?;
         } else if to == Command::Settings {
             self.primary.handle_settings(reply);
         } else if self.primary.dialect == Some(Dialect::Valkey) {
@@ -327,6 +327,21 @@ impl Handshake {
         self.awaited.pop_front();
         if self.awaited.is_empty() {
             self.ask();
+        }
+        Ok(())
+    }
+
+    fn handle_statistics(&mut self, reply: &Value) -> Result<(), HandshakeError> {
+        // The script could end before PSYNC arrives, which would then succeed without the check.
+        if let Value::Error(text) = reply
+            && RemoteError::of(text) == RemoteError::Busy
+        {
+            return Err(HandshakeError::FailoverRefused(text.escape_ascii().to_string()));
+        }
+        match discarded_commands(reply) {
+            Some(0) => {}
+            Some(count) => return Err(HandshakeError::TargetLacksWrites(count)),
+            None => self.primary.hides_discarded_writes = true,
         }
         Ok(())
     }

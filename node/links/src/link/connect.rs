@@ -333,6 +333,12 @@ pub(super) fn advance_handshake<C: Context>(
 fn note_primary(cx: &mut impl Context, primary: PrimaryFacts) {
     cx.replication_mut().primary = primary;
     set_primary_doubts(cx, primary.doubts);
+    if primary.hides_discarded_writes {
+        ringfort_server::warning!(
+            "The target of the FAILOVER does not answer INFO, so it may have discarded writes \
+             unnoticed. Search its log for CRITICAL, and grant masteruser +info there"
+        );
+    }
     if primary.hides_filter_defaults {
         let remedy = if cx.replication().skips_settings() {
             "make the primary, or a proxy in front of it, answer instead of dropping the connection"

@@ -329,6 +329,7 @@ fn another_product_is_asked_to_take_over_unless_it_reports_discarded_commands() 
     for (answer, expected) in [
         (statistics(0), Ok("PSYNC ? -1 FAILOVER")),
         ("-NOPERM\r\n".to_owned(), Ok("PSYNC ? -1 FAILOVER")),
+        ("-BUSY script\r\n".to_owned(), Err(HandshakeError::FailoverRefused("BUSY script".into()))),
         (statistics(2), Err(HandshakeError::TargetLacksWrites(2))),
     ] {
         let config = ReplicaHandshakeConfig { failover: true, ..config() };
@@ -337,6 +338,7 @@ fn another_product_is_asked_to_take_over_unless_it_reports_discarded_commands() 
         let result = handshake.receive(answer.as_bytes()).map(|_| sent(&mut handshake));
         assert_eq!(result, expected.map(str::to_owned));
         assert_eq!(handshake.poll_send(), None);
+        assert_eq!(handshake.primary().hides_discarded_writes, answer.starts_with("-NOPERM"));
     }
 }
 
