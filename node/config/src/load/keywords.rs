@@ -12,7 +12,8 @@ pub(super) const GUARDS: [(&str, usize, &str); 2] = [
     (
         "loadmodule",
         2,
-        "Cannot start with 'loadmodule': the built-in JSON, Bloom and search take no arguments",
+        "Cannot start with 'loadmodule': the built-in JSON, Bloom, search and time series take no \
+         arguments",
     ),
     ("sentinel", 1, "Cannot start with 'sentinel' lines unless --sentinel is given"),
 ];
