@@ -63,6 +63,12 @@ pub struct Info {
 }
 
 impl Info {
+    /// Whether this primary has replicated `other`, and may have been promoted since. Redis looks the
+    /// same after it has started as a primary from a replica's file.
+    pub fn has_been_promoted_from(&self, other: &Info) -> bool {
+        !self.has_started_as_primary && self.replid2.is_some() && self.replid2 == other.replid
+    }
+
     /// Parses an INFO reply. Unknown fields and invalid values are ignored.
     pub fn read(text: &str) -> Info {
         let mut info = Info::default();

@@ -136,7 +136,7 @@ impl Primary {
     /// Handles the replica at index `at` reporting that it is a primary. Another sentinel may have
     /// promoted it without our having heard yet, so it is converted back only after a delay. But a
     /// primary that we saw replaced is converted as soon as a majority of sentinels confirms its
-    /// successor, because writes to it are lost.
+    /// successor, because writes to it are lost. That excludes a node that has been promoted again.
     fn handle_unexpected_primary(&mut self, own: &mut LocalSentinel, at: usize) {
         let wait_ms = own.periods.publish * 4;
         let now_ms = own.now_ms();
@@ -147,7 +147,10 @@ impl Primary {
         }
         let was_down = replica.process.down_ms.is_some();
         let has_waited = !was_down && now_ms > replica.process.role_ms + wait_ms;
-        let agree = replica.succeeded.as_ref().map(|agree| agree.len() + 1);
+        // A node can rejoin and be promoted between two INFOs, while the majority is still unaware.
+        let is_promoted = replica.process.info.has_been_promoted_from(&self.process.info);
+        let succeeded = replica.succeeded.as_ref().filter(|_| !is_promoted);
+        let agree = succeeded.map(|agree| agree.len() + 1);
         let is_confirmed = agree.is_some_and(|agree| agree >= self.majority());
         // A stranger that has just started shows its own replicas only once they have reconnected.
         let may_be_stranger = replica.process.standing == Standing::Unproven

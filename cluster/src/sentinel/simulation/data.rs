@@ -30,6 +30,8 @@ pub(super) struct Node {
     /// writes and PUBLISH.
     pub(super) fails_over: Option<(IpAddr, u64)>,
     pub(super) refuses_failover: bool,
+    /// Further lines of INFO, for a scenario that needs fields which the simulation does not model.
+    pub(super) more_info: &'static str,
     /// The number of SLAVEOF commands that have pointed the simulated node at a primary.
     pub(super) orders: u32,
     pub(super) clients: BTreeMap<SocketId, Client>,
@@ -198,7 +200,7 @@ impl World {
         let state = if data.fails_over.is_some() { "waiting-for-sync" } else { "no-failover" };
         let _ =
             write!(text, "master_failover_state:{state}\r\nmaster_repl_offset:{}\r\n", data.offset);
-        text
+        text + data.more_info
     }
 
     /// Whether `replica` has a working link to `node`.

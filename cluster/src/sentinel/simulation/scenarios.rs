@@ -89,6 +89,25 @@ fn a_primary_that_returns_follows_its_successor_soon() {
     world.run_until_converged();
 }
 
+/// Regression: a sentinel that has not seen the old primary as a replica does not undo a failover
+/// back to it, whose leader has yet to announce it.
+#[test]
+fn a_former_primary_that_has_been_promoted_again_is_converted_only_after_the_delay() {
+    let promoted = "master_replid:b\r\nmaster_replid2:a\r\n";
+    let restarted = "master_replid:b\r\nmaster_replid2:a\r\nrestart_status:ok\r\n";
+    for (info, is_converted_soon) in [(promoted, false), (restarted, true)] {
+        let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
+        world.replace(3);
+        world.nodes[1].more_info = "master_replid:a\r\n";
+        world.run_ms(20_000);
+        world.start(3);
+        world.nodes[0].more_info = info;
+        world.run_ms(4000);
+        assert_eq!(world.nodes[0].follows.is_some(), is_converted_soon, "{info}");
+        world.run_until_converged();
+    }
+}
+
 #[test]
 fn minority_cannot_fail_over() {
     let mut world = quiet(Settings { sentinels: 5, quorum: 2, ..Settings::default() });
