@@ -3,7 +3,7 @@
 use super::*;
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::transcript;
-use crate::common::replication::{digest, follow, wait_for_link, wait_until_caught_up};
+use crate::common::replication::{config_set, digest, follow, wait_for_link, wait_until_caught_up};
 
 /// One key of each type and encoding.
 const EVERY_TYPE: [&str; 17] = [
@@ -49,6 +49,24 @@ fn every_type_comes_back_with_its_contents_and_encoding() {
         }
     }
     assert_eq!(digest(&nodes[0]), digest(&nodes[1]));
+}
+
+/// Regression: a sorted set came back as a tree, in three times its memory.
+#[test]
+fn small_collections_of_long_members_come_back_small() {
+    let member = "x".repeat(80);
+    for add in ["ZADD key 1", "SADD key", "HSET key field"] {
+        let nodes = [eager(2).node(), Node::ringfort(2)];
+        let add = format!("{add} {member}");
+        run_all(&mut nodes[0].connect(), &[&add]);
+        wait_until_cold(&nodes[0], 1);
+        config_set(&nodes[0], "tier-eager", "no");
+        let [loaded_bytes, usual_bytes] = nodes.each_ref().map(|node| {
+            run_all(&mut node.connect(), &[&add]);
+            node.connect().run("MEMORY USAGE key").number()
+        });
+        assert!(loaded_bytes < usual_bytes + 100, "{add}: {loaded_bytes} and {usual_bytes} bytes");
+    }
 }
 
 #[test]

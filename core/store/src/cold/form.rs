@@ -3,7 +3,7 @@
 //! Strings and packed collections are stored as they are in memory. Any other value is stored as its
 //! RDB type and encoding, which a snapshot copies unless its version differs.
 
-use ringfort_collections::Limits;
+use ringfort_collections::{LargeSortedSet, Limits};
 use ringfort_tier::{Damaged, Record, RecordContent};
 
 use super::CapturedCold;
@@ -13,7 +13,7 @@ use crate::rdb::hash::Templates;
 use crate::rdb::value::{self, type_byte};
 use crate::rdb::version::{REDIS_14, VALKEY_80};
 use crate::rdb::{DecodeContext, Format, Input, StoredValue, list};
-use crate::{Collection, Encoding, Packing, StringValue, Type, Value, extension};
+use crate::{Collection, Encoding, LargeValue, Packing, StringValue, Type, Value, extension};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
@@ -181,6 +181,13 @@ fn decode_large(content: &RecordContent, context: &DecodeContext) -> Result<Coll
     match value::parse(*type_byte, &mut Input::new(encoded), &unpacked, &Templates::default()) {
         Ok(StoredValue::Collection(Collection::Packed(Packing::List, packed))) => {
             Ok(list::unpacked(&packed, context))
+        }
+        // The limits above also rule out the small form of this encoding.
+        Ok(StoredValue::Collection(Collection::Large(LargeValue::SortedSet(mut set)))) => {
+            if let LargeSortedSet::Tree(tree) = *set {
+                *set = LargeSortedSet::of(tree, &context.limits);
+            }
+            Ok(Collection::Large(LargeValue::SortedSet(set)))
         }
         Ok(StoredValue::Collection(collection)) => Ok(collection),
         _ => Err(Damaged),
