@@ -14,7 +14,7 @@ use crate::common::replication::{
 };
 use crate::common::sentinel::{Settings, group, wait_until_met, watch};
 use crate::common::tls::{CertificateDirectory, tool_options};
-use crate::common::{Node, Start, eventually};
+use crate::common::{Node, Reply, Start, eventually};
 use crate::synchronous::shard::trio;
 
 const RISK: i32 = 3;
@@ -85,6 +85,20 @@ fn a_replica_set_has_problems_only_while_their_causes_last() {
         expect(replica, OUTAGE, "save-failed");
         expect_with(primary, "stop-writes-on-bgsave-error", "no", RISK, "save-failed");
     }
+}
+
+/// Regression: a tier with room hid the outage.
+#[test]
+fn values_that_cannot_move_to_the_tier_cause_an_outage() {
+    let start = Server::Ours(2).start().option("--maxmemory", "4mb");
+    let start = start.option("--tier-dir", env!("CARGO_TARGET_TMPDIR"));
+    let start = start.option("--tier-size", "256mb").option("--tier-max-value-size", "16kb");
+    let node = start.node();
+    let mut client = node.connect();
+    let value = "x".repeat(20_000);
+    let is_refused = |key: u32| client.call(&["SET", &key.to_string(), &value]) != Reply::ok();
+    assert!((0..1000).any(is_refused));
+    expect(&node, OUTAGE, "out-of-memory");
 }
 
 #[test]

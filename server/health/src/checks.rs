@@ -137,11 +137,24 @@ fn can_evict(info: &Info) -> bool {
         && info.number("current_eviction_exceeded_time") <= EVICTION_MS_MAX
 }
 
+/// Whether the node's tier makes room for writes, so that its policy does not apply.
+fn can_demote(info: &Info) -> bool {
+    /// The share of `maxmemory` from which the node applies its policy.
+    const UNMOVABLE_PERCENT_MAX: u64 = 75;
+    let has_room = info.has("tier_status", "ok") || info.has("tier_status", "busy");
+    let parts = ["key", "small", "large", "document"];
+    let values = parts.map(|part| info.number(&format!("tier_unmovable_{part}_bytes")));
+    let indexes = info.records("mem_account").find(|account| text_in(account, "name") == "indexes");
+    let index_bytes = indexes.map_or(0, |account| number_in(account, "bytes"));
+    let unmovable_bytes = values.into_iter().fold(index_bytes, u64::saturating_add);
+    has_room && percent(unmovable_bytes, info.number("maxmemory")) < UNMOVABLE_PERCENT_MAX
+}
+
 fn maxmemory(info: &Info) -> Option<Problem> {
     let policy = info.field("maxmemory_policy")?;
     let used = percent(info.counted_memory_bytes(), info.number("maxmemory"));
     // A tier keeps the memory full on purpose.
-    if info.has("tier_status", "ok") || info.has("tier_status", "busy") {
+    if can_demote(info) {
         return None;
     }
     if !is_primary(info) {
@@ -377,6 +390,15 @@ mod tests {
         (&["maxmemory_policy:noeviction mem_counted_for_evict:899", FULL], ""),
         (&["maxmemory_policy:noeviction maxmemory:0", FULL], ""),
         (&["maxmemory_policy:noeviction tier_status:ok", FULL], ""),
+        (&["maxmemory_policy:noeviction tier_status:ok tier_unmovable_key_bytes:700", FULL], ""),
+        (
+            &[
+                "maxmemory_policy:noeviction tier_status:ok tier_unmovable_key_bytes:700",
+                "mem_account1:name=indexes,bytes=50,counted=1",
+                FULL,
+            ],
+            "outage out-of-memory",
+        ),
         (
             &["maxmemory_policy:noeviction tier_status:full", FULL],
             "outage out-of-memory, risk tier-full",
