@@ -360,11 +360,11 @@ fn note_failure(cx: &mut impl Context, error: &HandshakeError) {
     match error {
         HandshakeError::Invited => return join::accept_invitation(cx),
         HandshakeError::FailoverRefused(_) | HandshakeError::TargetLacksWrites(_) => {
+            ringfort_server::event!(Role, Warning, "{error}");
             failover::answered(cx, false);
         }
-        _ => {}
+        _ => ringfort_server::warning!("{error}"),
     }
-    ringfort_server::warning!("{error}");
     update_follower(cx, |follower, _| follower.handle_handshake_error(error.to_string()));
 }
 
