@@ -63,10 +63,17 @@ pub struct Info {
 }
 
 impl Info {
-    /// Whether this primary has replicated `other`, and may have been promoted since. Redis looks the
-    /// same after it has started as a primary from a replica's file.
+    /// Whether this primary has replicated `other`, and may have been promoted since. A node that has
+    /// started as a primary from a replica's file looks the same, unless it reports `restart_status`.
     pub fn has_been_promoted_from(&self, other: &Info) -> bool {
         !self.has_started_as_primary && self.replid2.is_some() && self.replid2 == other.replid
+    }
+
+    /// Whether this node, a primary in its `earlier` INFO too, has replicated another node in between.
+    pub fn has_been_promoted_since(&self, earlier: &Info) -> bool {
+        let are_primaries = self.role == Some(Role::Primary) && earlier.role == self.role;
+        let was_known = self.replid2 == earlier.replid2 || self.replid2 == earlier.replid;
+        are_primaries && self.run_id == earlier.run_id && self.replid2.is_some() && !was_known
     }
 
     /// Parses an INFO reply. Unknown fields and invalid values are ignored.

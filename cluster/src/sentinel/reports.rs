@@ -34,7 +34,8 @@ impl Primary {
         }
         let role = info.role.unwrap_or(process.role);
         let has_changed = role != process.role;
-        if has_changed {
+        let is_promoted_again = info.has_been_promoted_since(&process.info);
+        if has_changed || is_promoted_again {
             process.role = role;
             process.role_ms = now_ms;
             process.follows_ms = now_ms;
@@ -56,6 +57,7 @@ impl Primary {
             Some(at) if reboots && role == Role::Primary => {
                 self.replicas[at].succeeded.get_or_insert_with(BTreeSet::new);
             }
+            Some(at) if is_promoted_again => self.replicas[at].succeeded = None,
             _ => {}
         }
         self.judge(own, replica);

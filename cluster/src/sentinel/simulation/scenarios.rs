@@ -108,6 +108,25 @@ fn a_former_primary_that_has_been_promoted_again_is_converted_only_after_the_del
     }
 }
 
+/// The delay starts at the last promotion, even if no INFO has shown the node as a replica before it.
+#[test]
+fn a_promotion_between_two_infos_restarts_the_delay_of_a_conversion() {
+    for (replid2, is_converted) in [("master_replid2:a\r\n", true), ("master_replid2:c\r\n", false)]
+    {
+        let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
+        world.replace(3);
+        world.nodes[1].more_info = "master_replid:a\r\n";
+        world.run_ms(20_000);
+        world.start(3);
+        world.nodes[0].more_info = "master_replid2:a\r\n";
+        world.run_ms(6000);
+        world.nodes[0].more_info = replid2;
+        world.run_ms(7000);
+        assert_eq!(world.nodes[0].follows.is_some(), is_converted, "{replid2}");
+        world.run_until_converged();
+    }
+}
+
 #[test]
 fn minority_cannot_fail_over() {
     let mut world = quiet(Settings { sentinels: 5, quorum: 2, ..Settings::default() });
