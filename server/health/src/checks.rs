@@ -259,7 +259,7 @@ fn link(info: &Info) -> Option<Problem> {
     }))
 }
 
-/// Such a replica still acknowledges the whole stream, so its primary cannot tell.
+/// An asynchronous replica still acknowledges the whole stream, so its primary cannot tell.
 fn discarded_writes(info: &Info) -> Option<Problem> {
     let count = info.number("unexpected_error_replies");
     let text = format!("has failed to apply {count} of its primary's commands");
