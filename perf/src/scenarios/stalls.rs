@@ -66,7 +66,7 @@ const OPERATIONS: [(&str, &str, &str); 35] = [
     ("scripts", "EVAL of SUNIONSTORE", "EVAL redis.call('SUNIONSTORE',KEYS[1],KEYS[2]) 2 out set"),
     ("scripts", "EXEC of ZUNIONSTORE", "MULTI|ZUNIONSTORE out 1 zset|EXEC"),
     (
-        "scripts",
+        "exceptions",
         "EVAL of GETs of undeclared keys",
         "EVAL for_i=1,300000_do_redis.call('GET',i)_end 0",
     ),

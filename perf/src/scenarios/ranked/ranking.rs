@@ -103,7 +103,7 @@ impl<'a> Ranking<'a> {
     /// workers. Returns `None` if there are no ratios.
     pub fn svg(&self) -> Option<String> {
         let rows: Vec<_> = self.rows.iter().filter_map(|it| Some((it, it.ratio(0)?))).collect();
-        let ((worst, highest), (best, lowest)) = (rows.first()?, rows.last()?);
+        let ((_, highest), (_, lowest)) = (rows.first()?, rows.last()?);
         let ratios = rows.iter().flat_map(|(row, _)| row.ratios.iter().flatten());
         let (bottom, top) = ratios
             .map(|it| it.median.log2())
@@ -143,9 +143,8 @@ impl<'a> Ranking<'a> {
             shapes.extend(row.ratio(1).map(dot));
         }
         shapes.push(line((PLOT_LEFT, y(1.0)), (PLOT_LEFT + PLOT_WIDTH, y(1.0)), "none"));
-        let (worst, best) = (worst.name, best.name);
         let caption =
-            format!("Lower is better. From {worst} ({highest:.2}×) to {best} ({lowest:.2}×).");
+            format!("Lower is better. The bars range from {highest:.2}× to {lowest:.2}×.");
         shapes.push(text(PLOT_LEFT, HEIGHT - 16.0, &caption));
         Some(chart::document(WIDTH, HEIGHT, &shapes))
     }
