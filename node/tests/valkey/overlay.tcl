@@ -241,6 +241,13 @@ if {$overlay::file eq "unit/latency-monitor"} {
         {&; r config set latency-monitor-threshold 200}
 }
 
+# A new node delays writes for a moment, in case it has sentinels. A write that the first tests send
+# in that time would still be waiting when later tests count the paused clients.
+if {$overlay::file eq "unit/pause"} {
+    overlay::rewrite {test "Test check paused info in info clients" \{} \
+        {&; wait_for_condition 500 10 {[s paused_reason] eq "none"} else {fail "writes stay delayed"}}
+}
+
 # The INFO that polls for the blocked client can run on another worker before its BLPOP.
 if {$overlay::file eq "unit/introspection"} {
     overlay::rewrite {(assert_match \{\*"blpop"\*"mylist"\*"0"\*\}) \[\$rd read\]} \
