@@ -2,8 +2,8 @@
 
 use crate::common::append_only::{kill, run_all};
 use crate::common::replication::{
-    Server, config_set, follow, link_is_up, promote, replica_of, wait_for_link, wait_for_link_down,
-    wait_until_caught_up,
+    Server, config_set, follow, link_is_up, offset, promote, replica_of, wait_for_link,
+    wait_for_link_down, wait_until_caught_up,
 };
 use crate::common::{Node, Reply, Start, eventually};
 
@@ -38,6 +38,36 @@ fn a_replica_keeps_its_data_until_replicaof_is_repeated() {
         wait_for_link(&replica);
         assert_eq!(replica.connect().run("EXISTS key"), Reply::Integer(0));
     }
+}
+
+/// Like [`protected_pair`], but `key` is older than the primary's log, which stays empty.
+fn protected_pair_at_offset_zero(primary: Start) -> (Node, Node) {
+    let primary = primary.option("--repl-ping-replica-period", "3600").node();
+    run_all(&mut primary.connect(), &["SET key value"]);
+    let replica = replica_of(&primary, OURS);
+    config_set(&replica, "repl-protect-data", "yes");
+    assert_eq!(offset(&replica), 0);
+    (primary, replica)
+}
+
+/// Regression: the data of the first sync is protected even if no write has followed it.
+#[test]
+fn a_replica_at_offset_zero_keeps_its_data() {
+    for kind in [OURS, Server::Redis] {
+        let (mut primary, mut replica) = protected_pair_at_offset_zero(kind.start());
+        restart(&mut primary, &replica);
+        assert!(replica.wait_for_log(REFUSAL));
+        assert_eq!(replica.connect().run("GET key"), Reply::bulk("value"));
+    }
+}
+
+#[test]
+fn a_replica_at_offset_zero_follows_a_primary_that_has_kept_its_data() {
+    let start = Server::Redis.start().option("--appendonly", "yes");
+    let (mut primary, replica) = protected_pair_at_offset_zero(start);
+    restart(&mut primary, &replica);
+    wait_for_link(&replica);
+    assert_eq!(replica.connect().run("GET key"), Reply::bulk("value"));
 }
 
 #[test]

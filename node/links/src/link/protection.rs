@@ -57,10 +57,17 @@ pub(super) fn compare(cx: &mut impl Context, info: Option<&Info>) {
     let Some(offer) = cx.replication().shared.follower().declined_offer() else { return };
     let protection = protection(cx);
     let yields = protection != Protection::UntilConsent;
+    let keys = cx.counters().iter().map(|worker| worker.keys.load(Relaxed)).sum();
+    let mut offset = cx.history().log.end();
+    // A primary's log begins with its first replica, so offset 0 can stand for any amount of data.
+    // Sentinels and clusters promote by offset, so a refusal that they are to end would not help.
+    if keys > 0 && !yields {
+        offset = offset.max(1);
+    }
     let lacks_data = match info {
-        Some(info) if yields && info.has_overtaken(cx.history().log.end()) => false,
-        Some(info) => lacks_data(cx, info),
-        None => offer.offset < cx.history().log.end(),
+        Some(info) if yields && info.has_overtaken(offset) => false,
+        Some(info) => lacks_data(cx, info, offset, keys),
+        None => offer.offset < offset,
     };
     let is_accepted = update_follower(cx, |follower, now_ms| {
         follower.handle_comparison(lacks_data.then_some(REFUSAL), protection, now_ms)
@@ -80,16 +87,15 @@ pub(super) fn compare(cx: &mut impl Context, info: Option<&Info>) {
     }
 }
 
-fn lacks_data(cx: &impl Context, primary: &Info) -> bool {
+/// Whether `primary` has restarted with less data than this replica, which is at `offset` and
+/// has `keys`.
+fn lacks_data(cx: &impl Context, primary: &Info, offset: u64, keys: u64) -> bool {
     /// If both nodes have restarted, the primary may have been the first by this much.
     const START_MARGIN_S: u64 = 60;
     let down_since_ms = cx.replication().shared.follower().report().down_since_ms;
     let down_s = cx.now().mono_ms().saturating_sub(down_since_ms) / 1000;
     let has_restarted = primary.uptime_s.is_none_or(|uptime_s| uptime_s <= down_s + START_MARGIN_S);
-    let keys = cx.counters().iter().map(|worker| worker.keys.load(Relaxed)).sum();
     // A replica in a chain has judged its own primary.
     primary.is_loading
-        || has_restarted
-            && primary.role != Some(Role::Replica)
-            && primary.lacks_data(cx.history().log.end(), keys)
+        || has_restarted && primary.role != Some(Role::Replica) && primary.lacks_data(offset, keys)
 }
