@@ -186,17 +186,22 @@ impl<N: Node> Worker<N> {
         locked.map_err(|more| self.wait_for_stripes(index, &self.stripes_of(command).union(more)))
     }
 
-    /// Queues a command for EXEC and replies QUEUED. Rejects it if it is not allowed, the node is
-    /// out of memory, or the cluster checks fail.
+    /// Queues a command for EXEC and replies QUEUED. Rejects it if it is not allowed, needs memory
+    /// that the node lacks, or fails the cluster checks.
     pub fn queue_command(&mut self, connection: &mut Connection<N>, command: &Command) -> Flow {
         let spec = command.spec;
         if spec.flags.contains(Flags::NO_MULTI) {
             let error = Error::new("ERR Command not allowed inside a transaction");
             return self.reject(connection, spec, error);
         }
-        // Queueing takes memory, whatever the command.
+        // Queueing takes memory, whatever the command, but `client-query-buffer-limit` bounds that.
+        // A full node must still take deletions, and the transactions by which sentinels change
+        // its role.
         let may_write = |worker: &Self| worker.may_write(command);
-        if let Err(error) = self.make_room_if(connection.session().caller, may_write) {
+        let room = self.make_room_if(connection.session().caller, may_write);
+        if spec.flags.contains(Flags::DENYOOM)
+            && let Err(error) = room
+        {
             return self.reject(connection, spec, error);
         }
         if spec.flags.contains(Flags::PROTECTED)

@@ -271,14 +271,19 @@ fn without_eviction_writes_are_refused() {
         assert_eq!(client.run("STRLEN key:1"), Reply::Integer(1000));
         assert_eq!(client.run("EXPIRE key:1 1000"), Reply::Integer(1));
         assert_eq!(client.run("RENAME key:1 key:first"), Reply::ok());
-        // Queueing any command in MULTI needs memory too.
+        // So do transactions of such commands.
+        for line in ["MULTI", "DEL key:first", "PING"] {
+            assert!(!client.run(line).is_error(), "{line}");
+        }
+        let replies = vec![Reply::Integer(1), Reply::Simple("PONG".into())];
+        assert_eq!(client.run("EXEC"), Reply::Array(replies));
         transcript(
             &mut client,
             "
             > MULTI
             +OK
             > GET nothing
-            -OOM command not allowed when used memory > 'maxmemory'.
+            +QUEUED
             > SET a b
             -OOM command not allowed when used memory > 'maxmemory'.
             > EXEC

@@ -126,3 +126,23 @@ fn repeated_coordinated_failovers_leave_no_client_paused() {
         assert_answers(new, &["SET", "key", "value"]);
     }
 }
+
+/// Regression: a primary that is out of memory takes the transactions by which sentinels change its
+/// role. It used to refuse a coordinated failover, and to stay a primary after a forced one.
+#[test]
+fn a_primary_that_is_out_of_memory_is_replaced_and_demoted() {
+    for mode in ["COORDINATED", ""] {
+        let [old, new] = [0; 2].map(|_| Server::Ours(4).start().configuration("").node());
+        follow(&new, &old);
+        wait_for_link(&new);
+        let sentinels = sentinels(old.port(), 1);
+        config_set(&old, "maxmemory", "1");
+        assert!(old.connect().run("SET key value").error().starts_with("OOM"));
+        eventually("the failover starts", || {
+            let command = format!("SENTINEL FAILOVER {GROUP} {mode}");
+            (sentinels[0].connect().run(command.trim_end()) == Reply::ok()).then_some(())
+        });
+        assert_eq!(wait_for_switch(&sentinels.iter().collect::<Vec<_>>(), old.port()), new.port());
+        wait_until_follows(&old, new.port());
+    }
+}
