@@ -4,8 +4,8 @@
 //! - Redis sentinels wait a random time before starting an election. Here they wait by rank,
 //!   smallest ID first, so that votes are rarely split.
 //! - Redis sentinels retry after twice the failover timeout. Here a new epoch is tried soon if the
-//!   votes were split, or if the leader dies, finds no replica to promote, or loses the one it
-//!   chose.
+//!   votes were split, or if the leader dies, finds no replica to promote, loses the one it
+//!   chose, or fails at a coordinated failover.
 
 use std::collections::BTreeMap;
 

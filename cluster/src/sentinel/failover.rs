@@ -173,7 +173,8 @@ impl Primary {
     }
 
     /// Schedules this sentinel's early retry of a failed failover after a short random delay,
-    /// because the other sentinels wait a long time before they try.
+    /// because the other sentinels wait a long time before they try. The retry starts only if the
+    /// primary is down, then or later.
     fn retry_soon(&mut self, own: &mut LocalSentinel) {
         /// Long enough for the other sentinels to notice that the attempt has failed.
         const DELAY_MS: u64 = 200;
@@ -346,6 +347,7 @@ impl Primary {
         let chosen = if left_ms >= TIMEOUT_MS_MIN { self.chosen() } else { None };
         let Some(at) = chosen else {
             self.abort_failover(own, "-failover-abort-master-timeout");
+            self.retry_soon(own);
             return;
         };
         let address = &self.replicas[at].process.address;
@@ -375,6 +377,7 @@ impl Primary {
         let text = format!("The primary {name} refused the coordinated failover: {text}");
         own.out.log(Level::Warning, text);
         self.abort_failover(own, "-failover-abort-slave-timeout");
+        self.retry_soon(own);
     }
 
     /// Aborts a coordinated failover if the primary's latest INFO shows that it accepted FAILOVER
@@ -387,6 +390,7 @@ impl Primary {
         let is_told = !self.process.link.awaits(&Request::HandOver);
         if stays && is_told && self.failover.is_handing_over() {
             self.abort_failover(own, "-failover-abort-slave-timeout");
+            self.retry_soon(own);
         }
         // The primary is waiting indefinitely for a replica to take over. The sentinel that ordered
         // this may have died.

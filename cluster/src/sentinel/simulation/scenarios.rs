@@ -439,6 +439,27 @@ fn refused_handover_unpauses_clients_immediately() {
     assert_eq!(world.primary_at(0), 3);
 }
 
+/// Regression: after a coordinated failover that the primary has refused or aborted, a crash of that
+/// primary does not wait for twice the failover timeout.
+#[test]
+fn failed_handover_does_not_delay_the_next_failover() {
+    for is_refused in [true, false] {
+        let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
+        world.nodes[0].refuses_failover = is_refused;
+        // The handover cannot complete while the replica is frozen.
+        world.stop(4);
+        assert_eq!(world.fail_over(0, FailoverKind::Coordinated), ok());
+        world.step_until(|world| rules::paused(world).is_some());
+        world.run_ms(50);
+        world.stay_primary(0);
+        world.resume(4);
+        world.run_ms(2000);
+        assert_eq!(world.primary_at(0), 3);
+        world.kill(3);
+        world.run_within(DOWN_AFTER_MS + 1000, "it is replaced", |world| world.is_replaced(3));
+    }
+}
+
 /// Regression: reports that the old primary is down do not count against the new one, so a single
 /// sentinel that loses sight of the new one cannot replace it.
 #[test]
