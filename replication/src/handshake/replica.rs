@@ -162,8 +162,8 @@ pub enum HandshakeError {
     /// sync does not reset that count.
     #[error(
         "The target of the FAILOVER reports {0} failed commands, which its log marks as CRITICAL. \
-         Unless it has had a full sync since, it may lack writes. Give it one, and then run CONFIG \
-         RESETSTAT on it"
+         Unless it has had a full sync since, it may lack writes. First delete the keys here whose \
+         types it lacks, or it will exit. Then give it a full sync, and run CONFIG RESETSTAT on it"
     )]
     TargetLacksWrites(u64),
     /// The primary's reply to the replication handshake command `to` was not understood.

@@ -70,7 +70,7 @@ checks! {
     WrongPrimary "wrong-primary" "Wait if a failover is running. Otherwise correct the roles with REPLICAOF."
     LinkDown "link-down" "Read its log, and check its primary, masterauth and the network."
     FullSync "full-sync" "Wait. If full syncs repeat, raise the primary's client-output-buffer-limit replica."
-    DiscardedWrites "discarded-writes" "Find them in its log. Unless it has had a full sync since, do not promote it before one. Then run CONFIG RESETSTAT on it."
+    DiscardedWrites "discarded-writes" "Find them in its log. Unless it has had a full sync since, do not promote it. To repair it, first delete the primary's keys whose types it lacks, or it will exit. Then force a full sync, and run CONFIG RESETSTAT on it."
     ReplicaLag "replica-lag" "Check that replica's CPU, disk and network."
     Forced "forced" "Connect replicas, so that the quorum returns."
     MemberMissing "member-missing" "Bring the member back, or remove it with QUORUM FORGET."
