@@ -71,6 +71,10 @@ impl Info {
 
     /// Whether this node, a primary in its `earlier` INFO too, has replicated another node in between.
     pub fn has_been_promoted_since(&self, earlier: &Info) -> bool {
+        // The end of a load also sets the second ID, to the one in the file.
+        if earlier.is_loading {
+            return false;
+        }
         let are_primaries = self.role == Some(Role::Primary) && earlier.role == self.role;
         let was_known = self.replid2 == earlier.replid2 || self.replid2 == earlier.replid;
         are_primaries && self.run_id == earlier.run_id && self.replid2.is_some() && !was_known

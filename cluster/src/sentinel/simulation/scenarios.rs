@@ -108,6 +108,23 @@ fn a_former_primary_that_has_been_promoted_again_is_converted_only_after_the_del
     }
 }
 
+/// Regression: the ID that a restarted node takes from its file does not count as a promotion, which
+/// would leave that node accepting writes for the whole delay.
+#[test]
+fn a_former_primary_that_was_seen_loading_is_converted_without_the_delay() {
+    let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
+    world.replace(3);
+    world.nodes[1].more_info = "master_replid:a\r\n";
+    world.run_ms(20_000);
+    world.start(3);
+    world.nodes[0].more_info = "loading:1\r\n";
+    world.run_ms(2000);
+    assert!(world.nodes[0].follows.is_none());
+    world.nodes[0].more_info = "master_replid:b\r\nmaster_replid2:a\r\nrestart_status:waiting\r\n";
+    world.run_within(1500, "it follows", |world| world.nodes[0].follows.is_some());
+    world.run_until_converged();
+}
+
 /// The delay starts at the last promotion, even if no INFO has shown the node as a replica before it.
 #[test]
 fn a_promotion_between_two_infos_restarts_the_delay_of_a_conversion() {
