@@ -199,8 +199,8 @@ proc test {name code {okpattern undefined} {tags {}}} {
 rename start_server overlay_start_server
 proc start_server {options {code undefined}} {
     if {"start-other-server" in $options} {
-        # This server is Valkey, which has no such directive.
-        lappend options omit workers
+        # This server is Valkey, which has no such directives.
+        lappend options omit {workers repl-protect-data}
     }
     set tags $::tags
     set status [catch {uplevel 1 [list overlay_start_server $options $code]} result details]
@@ -239,13 +239,6 @@ if {$overlay::file eq "integration/replication"} {
 if {$overlay::file eq "unit/latency-monitor"} {
     overlay::rewrite {test \{LATENCY RESET is able to reset events\} \{} \
         {&; r config set latency-monitor-threshold 200}
-}
-
-# A new node delays writes for a moment, in case it has sentinels. A write that the first tests send
-# in that time would still be waiting when later tests count the paused clients.
-if {$overlay::file eq "unit/pause"} {
-    overlay::rewrite {test "Test check paused info in info clients" \{} \
-        {&; wait_for_condition 500 10 {[s paused_reason] eq "none"} else {fail "writes stay delayed"}}
 }
 
 # The INFO that polls for the blocked client can run on another worker before its BLPOP.

@@ -235,7 +235,7 @@ class Runner:
         command = [*ISOLATE, "timeout", str(FILE_TIMEOUT_SECONDS), "tclsh"]
         command += [str(HERE / "overlay.tcl"), file, "--dont-clean"]
         command += ["--config", "workers", str(self.options.workers)]
-        if file.startswith("sentinel/"):
+        if not file.startswith(("cluster/", "unit/cluster/")):
             command += ["--config", "repl-protect-data", "no"]
         if file.startswith(("unit/", "integration/")):
             command += ["--no-latency", "--other-server-path", str(TOOLS / "valkey-server")]
