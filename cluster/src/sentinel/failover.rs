@@ -172,14 +172,15 @@ impl Primary {
         self.failover.enter(own.now_ms(), FailoverStep::None);
     }
 
-    /// Schedules this sentinel's early retry of a failed failover after a short random delay,
-    /// because the other sentinels wait a long time before they try. The retry starts only if the
-    /// primary is down, then or later.
-    fn retry_soon(&mut self, own: &mut LocalSentinel) {
+    /// Aborts the failover and schedules this sentinel's retry after a short random delay, because
+    /// the other sentinels wait a long time before they try. The retry starts only if the primary
+    /// is down, then or later.
+    fn abort_and_retry(&mut self, own: &mut LocalSentinel, kind: &'static str) {
         /// Long enough for the other sentinels to notice that the attempt has failed.
         const DELAY_MS: u64 = 200;
         /// Without jitter, sentinels that have split the votes would collide again.
         const JITTER_MS: u64 = 500;
+        self.abort_failover(own, kind);
         let retry_ms = own.now_ms() + DELAY_MS + own.random.below(JITTER_MS);
         self.failover.retry_ms = Some(retry_ms);
         own.out.wake_at(retry_ms);
@@ -212,8 +213,7 @@ impl Primary {
                 self.event(own, Level::Warning, "+failover-state-select-slave", "");
             }
             ElectionOutcome::Split => {
-                self.abort_failover(own, "-failover-abort-not-elected");
-                self.retry_soon(own);
+                self.abort_and_retry(own, "-failover-abort-not-elected");
             }
             ElectionOutcome::Open | ElectionOutcome::Lost if is_late => {
                 self.abort_failover(own, "-failover-abort-not-elected");
@@ -244,8 +244,7 @@ impl Primary {
         }
         let good = self.good_replicas(own, self.failover.kind);
         let Some(at) = self.best_of(good) else {
-            self.abort_failover(own, "-failover-abort-no-good-slave");
-            self.retry_soon(own);
+            self.abort_and_retry(own, "-failover-abort-no-good-slave");
             return;
         };
         self.event_of_replica(own, Level::Warning, "+selected-slave", at);
@@ -346,8 +345,7 @@ impl Primary {
         let left_ms = self.settings.failover_timeout_ms.saturating_sub(passed_ms);
         let chosen = if left_ms >= TIMEOUT_MS_MIN { self.chosen() } else { None };
         let Some(at) = chosen else {
-            self.abort_failover(own, "-failover-abort-master-timeout");
-            self.retry_soon(own);
+            self.abort_and_retry(own, "-failover-abort-master-timeout");
             return;
         };
         let address = &self.replicas[at].process.address;
@@ -376,8 +374,7 @@ impl Primary {
         let name = readable(&self.name);
         let text = format!("The primary {name} refused the coordinated failover: {text}");
         own.out.log(Level::Warning, text);
-        self.abort_failover(own, "-failover-abort-slave-timeout");
-        self.retry_soon(own);
+        self.abort_and_retry(own, "-failover-abort-slave-timeout");
     }
 
     /// Aborts a coordinated failover if the primary's latest INFO shows that it accepted FAILOVER
@@ -389,8 +386,7 @@ impl Primary {
         // Ignore INFO from before the FAILOVER command was answered.
         let is_told = !self.process.link.awaits(&Request::HandOver);
         if stays && is_told && self.failover.is_handing_over() {
-            self.abort_failover(own, "-failover-abort-slave-timeout");
-            self.retry_soon(own);
+            self.abort_and_retry(own, "-failover-abort-slave-timeout");
         }
         // The primary is waiting indefinitely for a replica to take over. The sentinel that ordered
         // this may have died.
@@ -408,8 +404,7 @@ impl Primary {
         // while it waits for this one.
         let is_lost = self.chosen().is_none_or(|at| self.replicas[at].process.down_ms.is_some());
         if is_late || is_lost {
-            self.abort_failover(own, "-failover-abort-slave-timeout");
-            self.retry_soon(own);
+            self.abort_and_retry(own, "-failover-abort-slave-timeout");
         }
     }
 

@@ -89,6 +89,17 @@ fn a_primary_that_returns_follows_its_successor_soon() {
     world.run_until_converged();
 }
 
+/// A pair whose first node has just started again, long after the second, which has the
+/// replication ID `a`, replaced it as the primary.
+fn with_returned_primary() -> World {
+    let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
+    world.replace(3);
+    world.nodes[1].more_info = "master_replid:a\r\n";
+    world.run_ms(20_000);
+    world.start(3);
+    world
+}
+
 /// Regression: a sentinel that has not seen the old primary as a replica does not undo a failover
 /// back to it, whose leader has yet to announce it.
 #[test]
@@ -96,11 +107,7 @@ fn a_former_primary_that_has_been_promoted_again_is_converted_only_after_the_del
     let promoted = "master_replid:b\r\nmaster_replid2:a\r\n";
     let restarted = "master_replid:b\r\nmaster_replid2:a\r\nrestart_status:ok\r\n";
     for (info, is_converted_soon) in [(promoted, false), (restarted, true)] {
-        let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
-        world.replace(3);
-        world.nodes[1].more_info = "master_replid:a\r\n";
-        world.run_ms(20_000);
-        world.start(3);
+        let mut world = with_returned_primary();
         world.nodes[0].more_info = info;
         world.run_ms(4000);
         assert_eq!(world.nodes[0].follows.is_some(), is_converted_soon, "{info}");
@@ -112,11 +119,7 @@ fn a_former_primary_that_has_been_promoted_again_is_converted_only_after_the_del
 /// would leave that node accepting writes for the whole delay.
 #[test]
 fn a_former_primary_that_was_seen_loading_is_converted_without_the_delay() {
-    let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
-    world.replace(3);
-    world.nodes[1].more_info = "master_replid:a\r\n";
-    world.run_ms(20_000);
-    world.start(3);
+    let mut world = with_returned_primary();
     world.nodes[0].more_info = "loading:1\r\n";
     world.run_ms(2000);
     assert!(world.nodes[0].follows.is_none());
@@ -130,11 +133,7 @@ fn a_former_primary_that_was_seen_loading_is_converted_without_the_delay() {
 fn a_promotion_between_two_infos_restarts_the_delay_of_a_conversion() {
     for (replid2, is_converted) in [("master_replid2:a\r\n", true), ("master_replid2:c\r\n", false)]
     {
-        let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
-        world.replace(3);
-        world.nodes[1].more_info = "master_replid:a\r\n";
-        world.run_ms(20_000);
-        world.start(3);
+        let mut world = with_returned_primary();
         world.nodes[0].more_info = "master_replid2:a\r\n";
         world.run_ms(6000);
         world.nodes[0].more_info = replid2;
