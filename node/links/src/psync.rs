@@ -27,6 +27,7 @@ use crate::join::check_ticket;
 use crate::payload::{WaitingReplica, full_resync_line};
 use crate::publish::trim_backlog;
 use crate::requests::host_of;
+use crate::role::count_good_replicas;
 use crate::serve::{add_reader, address_of};
 use crate::session::ReplicaSession;
 use crate::synchronous::gate;
@@ -349,6 +350,7 @@ fn continue_from<C: Context>(
     };
     attach(cx, connection, replica, true, &line);
     add_reader(cx, index);
+    count_good_replicas(cx);
     wake_ack_waiters(cx);
 }
 

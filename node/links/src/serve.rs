@@ -19,6 +19,7 @@ use ringfort_store::garbage;
 
 use crate::ack::wake_ack_waiters;
 use crate::publish::trim_backlog;
+use crate::role::count_good_replicas;
 use crate::synchronous::commit;
 use crate::{Context, ReplicaSession, channels, older_replicas, pressure, transfers};
 
@@ -138,6 +139,7 @@ pub(super) fn perform_feed_action<C: Context>(
         ),
         FeedAction::Online => {
             replica.ack_ms.store(cx.now().mono_ms(), Relaxed);
+            count_good_replicas(cx);
             ringfort_server::event!(Sync, Notice, "Replica {name} is online");
             cx.on_replica_online();
         }
@@ -286,6 +288,7 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
         }
         snapshot::forget_sink(cx, replica.id);
     }
+    count_good_replicas(cx);
     trim_backlog(cx);
     wake_ack_waiters(cx);
 }

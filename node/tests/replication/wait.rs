@@ -250,6 +250,36 @@ fn a_primary_with_too_few_replicas_refuses_writes() {
     }
 }
 
+/// Regression: the count does not wait for the next timer. With one worker, no command can run
+/// between a replica's change of state and the count.
+#[test]
+fn good_replicas_are_counted_as_soon_as_one_arrives_or_leaves() {
+    let primary = Server::Ours(1).node();
+    config_set(&primary, "min-replicas-to-write", "1");
+    let mut client = primary.connect();
+    let replica = Server::Ours(1).node();
+    follow(&replica, &primary);
+    // The first round has a full sync, and the second a partial one.
+    for _ in 0..2 {
+        for is_online in [true, false] {
+            let is_counted = eventually("the replica's state changes", || {
+                let info = client.run("INFO replication").text();
+                let is_counted = info.contains("min_slaves_good_slaves:1");
+                (info.contains("state=online") == is_online).then_some(is_counted)
+            });
+            assert_eq!(is_counted, is_online);
+            if is_online {
+                // The replica cannot reconnect until the next round.
+                config_set(&replica, "masterauth", "wrong");
+                config_set(&replica, "masteruser", "nobody");
+                assert_eq!(client.run("CLIENT KILL TYPE replica"), Reply::Integer(1));
+            }
+        }
+        config_set(&replica, "masteruser", "");
+        config_set(&replica, "masterauth", "");
+    }
+}
+
 #[test]
 fn a_pause_of_writes_stops_the_stream_and_nothing_else() {
     for (primary, replica) in PAIRS {
