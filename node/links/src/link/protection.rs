@@ -59,7 +59,7 @@ pub(super) fn compare(cx: &mut impl Context, info: Option<&Info>) {
     let yields = protection != Protection::UntilConsent;
     let keys = cx.counters().iter().map(|worker| worker.keys.load(Relaxed)).sum();
     let mut offset = cx.history().log.end();
-    // A primary's log begins with its first replica, so offset 0 can stand for any amount of data.
+    // A primary's log begins with its first replica, so offset 0 can represent any amount of data.
     // Sentinels and clusters promote by offset, so a refusal that they are to end would not help.
     if keys > 0 && !yields {
         offset = offset.max(1);
