@@ -334,6 +334,20 @@ const SERIES: &[&str] = &[
     "TS.GET $k LATEST",
 ];
 
+/// Commands that follow a rule's link, few enough that its other end has often just expired.
+const EXPIRING_RULES: &[&str] = &[
+    "TS.ADD $k $o $i ON_DUPLICATE last",
+    "TS.MADD $k $o $i $k $o $i",
+    "TS.INCRBY $k $i TIMESTAMP $o",
+    "TS.DEL $k 0 $o",
+    "TS.CREATERULE $k $k AGGREGATION sum 10",
+    "TS.CREATERULE $k $k AGGREGATION twa 10",
+    "TS.DELETERULE $k $k",
+    "PEXPIRE $k $ms",
+    "RENAME $k $k",
+    "COPY $k $k REPLACE",
+];
+
 /// Returns a command line for a randomized test: `template` with its placeholders, such as `$k` for
 /// a key, replaced by values derived from the random numbers `draws`.
 pub fn filled(template: &str, draws: &[u16]) -> String {
@@ -533,6 +547,11 @@ proptest! {
     #[test]
     fn replay_reproduces_time_series(steps in prop::collection::vec(step(), 1..150)) {
         check(&[SERIES, SERIES, SERIES, SERIES, KEYS, DATABASES], &steps);
+    }
+
+    #[test]
+    fn replay_reproduces_rules_whose_keys_expire(steps in prop::collection::vec(step(), 1..150)) {
+        check(&[EXPIRING_RULES], &steps);
     }
 
     #[test]

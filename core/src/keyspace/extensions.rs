@@ -70,6 +70,8 @@ impl Keys<'_> {
         self.add_links(old, &mut linked);
         for name in &linked {
             let key = self.key(name);
+            // A replica would still see an expired key, and change its link.
+            self.drop_if_expired(&key);
             let Some(entry) = self.visible(&key).filter(|entry| !entry.is_cold()) else { continue };
             let Value::Extension(value) = entry.value() else { continue };
             let Some(descriptor) = value.descriptor() else { continue };

@@ -767,7 +767,7 @@ impl<'a> Keys<'a> {
     /// Deletes the key if it has expired, with the usual event and propagation, unless the caller
     /// sees expired keys. Called before a write, whatever the key's type.
     #[inline]
-    fn drop_if_expired(&mut self, key: &Key) {
+    pub(super) fn drop_if_expired(&mut self, key: &Key) {
         if self.keyspace.databases[self.database].may_expire(key)
             && !self.caller.sees_expired()
             && self.is_expired(key)
