@@ -88,8 +88,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// Up to this size, copying a string into a batch costs less than a cache miss.
 const SMALL_VALUE_BYTES: usize = 256;
 
-/// Reading an RDB pauses while more than this many bytes of parsed keys are in flight to other
-/// workers.
+/// Reading an RDB pauses while the batches in flight to other workers take more memory than this.
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
 /// While `key-load-delay` pauses a load, it checks this often whether it may continue.
@@ -140,7 +139,7 @@ pub struct Loader {
     uncounted_keys: u64,
 }
 
-/// The bytes of parsed keys that other workers have yet to insert.
+/// The memory of the batches that other workers have yet to insert.
 #[derive(Clone, Default)]
 pub struct InFlight(Arc<AtomicUsize>);
 
@@ -455,7 +454,7 @@ impl Loader {
             let target = cx.persistence_mut().load.as_mut();
             return target.expect("a load is in progress").insert_all(batch);
         }
-        let bytes = batch.bytes.len() + batch.owned_bytes;
+        let bytes = batch.memory_bytes();
         self.in_flight.0.fetch_add(bytes, Relaxed);
         let reader = cx.id();
         let number = self.number;

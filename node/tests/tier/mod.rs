@@ -88,7 +88,7 @@ fn assert_filled(node: &Node, count: u64, bytes: usize) {
     }
 }
 
-/// Checks what the manual allows for a load, whose batches for other workers exist twice for a time.
+/// Allows for the tier's buffers and for a load, whose batches for other workers exist twice for a time.
 fn assert_within_memory(node: &Node) {
     let peak_bytes = number(node, "used_memory_peak") as u64;
     assert!(peak_bytes <= MAXMEMORY + 24 * MB, "a peak of {peak_bytes} bytes");

@@ -26,6 +26,13 @@ pub(super) struct LoadBatch {
     pub(super) owned_bytes: usize,
 }
 
+impl LoadBatch {
+    /// Returns the allocated bytes, which can be several times those of the keys and values.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes.capacity() + self.entries.capacity() * size_of::<BatchEntry>() + self.owned_bytes
+    }
+}
+
 pub(super) struct BatchEntry {
     pub(super) database: u32,
     pub(super) key_bytes: u32,
@@ -107,5 +114,29 @@ impl LoadTarget {
             };
             self.insert(*database, key, value, entry.expire_at, entry.access);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: only the keys and values counted, so a load that waited for a worker held
+    /// several times its limit.
+    #[test]
+    fn a_batch_counts_its_entries_and_spare_capacity() {
+        let entry = |number| BatchEntry {
+            database: 0,
+            key_bytes: 1,
+            value: BatchValue::Integer(number),
+            expire_at: None,
+            access: 0,
+        };
+        let mut batch = LoadBatch { bytes: vec![b'k'; 1000], ..LoadBatch::default() };
+        batch.entries.extend((0..1000).map(entry));
+        let filled_bytes = batch.memory_bytes();
+        assert!(filled_bytes >= 1000 * (1 + size_of::<BatchEntry>()));
+        batch.bytes.reserve(5000);
+        assert!(batch.memory_bytes() >= filled_bytes + 5000);
     }
 }
