@@ -9,12 +9,13 @@
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-use ringfort_commands::table::{Flags, Spec};
+use ringfort_commands::table::{Command, Flags, Spec};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction::{self, Victims};
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
+use ringfort_script::FunctionFlags;
 use ringfort_store::thread_dataset_bytes;
 
 use crate::ledger::Ledger;
@@ -43,6 +44,16 @@ impl<N: Node> Worker<N> {
         // follow.
         self.cron_mut().request_eviction();
         self.make_room()
+    }
+
+    /// Whether a node that is out of memory refuses to start `command`. A script that declares no
+    /// flags starts, and only its first write fails.
+    pub(crate) fn needs_memory(&self, command: &Command) -> bool {
+        let is_refused = |flags: FunctionFlags| {
+            !flags.contains(FunctionFlags::NO_WRITES) && !flags.contains(FunctionFlags::ALLOW_OOM)
+        };
+        command.spec.flags.contains(Flags::DENYOOM)
+            || self.declared_flags(command).is_some_and(is_refused)
     }
 
     /// Evicts keys or stalled clients if the node is over `maxmemory`. Runs periodically.

@@ -199,8 +199,8 @@ impl<N: Node> Worker<N> {
         // its role.
         let may_write = |worker: &Self| worker.may_write(command);
         let room = self.make_room_if(connection.session().caller, may_write);
-        if spec.flags.contains(Flags::DENYOOM)
-            && let Err(error) = room
+        if let Err(error) = room
+            && self.needs_memory(command)
         {
             return self.reject(connection, spec, error);
         }

@@ -60,7 +60,9 @@ pub fn exec<N: Node>(
         true => worker.make_room_if(connection.session().caller, may_write),
         false => Ok(()),
     };
-    if wants_memory && let Err(error) = &room {
+    if let Err(error) = &room
+        && transaction.queued.iter().any(|queued| worker.needs_memory(&queued.get()))
+    {
         worker.unwatch(connection);
         worker.server_mut().feed_monitors(connection, command);
         return worker.reject(connection, command.spec, Error::exec_abort(&error.0));

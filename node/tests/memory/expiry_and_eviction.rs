@@ -679,3 +679,30 @@ fn reads_that_may_store_a_result_trigger_eviction_unlike_their_read_only_forms()
         eventually(writing, || (evicted_keys(&mut client) > 0).then_some(()));
     }
 }
+
+/// Regression: the script failed only after the commands before it had run.
+#[test]
+fn a_transaction_with_a_script_that_needs_memory_is_refused_as_a_whole() {
+    const SCRIPT: &str = "#!lua\nreturn redis.call('set', KEYS[1], 'v')";
+    const LIBRARY: &str = "#!lua name=one\nredis.register_function('f', function() return 1 end)";
+    let node = Node::ringfort(4);
+    let (mut client, mut admin) = (node.connect(), node.connect());
+    assert_eq!(client.run("SET kept value"), Reply::ok());
+    assert_eq!(client.call(&["FUNCTION", "LOAD", LIBRARY]), Reply::bulk("one"));
+    for script in [["EVAL", SCRIPT, "1", "new"], ["FCALL", "f", "1", "new"]] {
+        for (limit, reply) in [("1", "OOM"), ("0", "QUEUED")] {
+            assert_eq!(admin.call(&["CONFIG", "SET", "maxmemory", limit]), Reply::ok());
+            assert_eq!(client.run("MULTI"), Reply::ok());
+            assert!(!client.run("DEL kept").is_error());
+            assert!(client.call(&script).to_string().contains(reply), "{script:?}");
+            assert_eq!(admin.run("CONFIG SET maxmemory 1"), Reply::ok());
+            assert!(client.run("EXEC").error().starts_with("EXECABORT"));
+            assert_eq!(client.run("GET kept"), Reply::bulk("value"));
+        }
+    }
+    for flag in ["allow-oom", "no-writes"] {
+        assert_eq!(client.run("MULTI"), Reply::ok());
+        assert!(!client.call(&["EVAL", &format!("#!lua flags={flag}\nreturn 1"), "0"]).is_error());
+        assert_eq!(client.run("EXEC"), Reply::Array(vec![Reply::Integer(1)]));
+    }
+}
