@@ -149,6 +149,10 @@ impl Primary {
                 FailoverStep::None | FailoverStep::Switch => {}
                 FailoverStep::Election => self.await_votes(own),
                 FailoverStep::Selection => self.select_replica(own),
+                // A primary that is down cannot hand over, so an ordinary failover must replace it.
+                _ if self.failover.holds_writes() && self.agreed_down_ms.is_some() => {
+                    self.abort_and_retry(own, "-failover-abort-master-timeout")
+                }
                 FailoverStep::Order if self.failover.kind == FailoverKind::Coordinated => {
                     self.order_hand_over(own)
                 }

@@ -476,6 +476,17 @@ fn failed_handover_does_not_delay_the_next_failover() {
     }
 }
 
+/// Regression: the leader waited for the failover timeout, and the others for twice as long.
+#[test]
+fn a_primary_that_fails_during_a_handover_is_replaced_soon() {
+    for fail in [World::kill, World::stop] {
+        let mut world = quiet(Settings::default());
+        assert_eq!(world.fail_over(0, FailoverKind::Coordinated), ok());
+        fail(&mut world, 3);
+        world.run_within(DOWN_AFTER_MS + 1500, "it is replaced", |world| world.is_replaced(3));
+    }
+}
+
 /// Regression: reports that the old primary is down do not count against the new one, so a single
 /// sentinel that loses sight of the new one cannot replace it.
 #[test]
