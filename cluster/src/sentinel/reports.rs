@@ -45,6 +45,9 @@ impl Primary {
         process.run_id = info.run_id.clone().or(process.run_id.take());
         let before = std::mem::replace(&mut process.info, info);
         let is_newly_outranked = process.info.is_outranked && !before.is_outranked;
+        // A sentinel that has restarted itself knows no earlier run ID.
+        let has_started_as_primary =
+            role == Role::Primary && (reboots || process.info.has_started_as_primary);
         if reboots {
             self.event_of(own, replica, Level::Notice, "+reboot", "");
             if replica.is_none() && self.settings.reboot_down_after_ms > 0 {
@@ -54,7 +57,7 @@ impl Primary {
         match replica {
             None if reboots => self.note_restart(own, before.replid),
             // No sentinel has promoted it: its configuration file still has its former role.
-            Some(at) if reboots && role == Role::Primary => {
+            Some(at) if has_started_as_primary => {
                 self.replicas[at].succeeded.get_or_insert_with(BTreeSet::new);
             }
             Some(at) if is_promoted_again => self.replicas[at].succeeded = None,

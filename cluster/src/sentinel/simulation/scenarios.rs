@@ -128,6 +128,21 @@ fn a_former_primary_that_was_seen_loading_is_converted_without_the_delay() {
     world.run_until_converged();
 }
 
+/// Regression: the sentinels need not remember the failover, or the node's earlier run ID.
+#[test]
+fn restarted_sentinels_convert_a_former_primary_without_the_delay() {
+    let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
+    world.replace(3);
+    world.run_ms(5000);
+    (0..3).for_each(|sentinel| world.kill(sentinel));
+    (0..3).for_each(|sentinel| world.start(sentinel));
+    world.run_ms(5000);
+    world.start(3);
+    world.nodes[0].more_info = "restart_status:waiting\r\n";
+    world.run_within(1500, "it follows", |world| world.nodes[0].follows.is_some());
+    world.run_until_converged();
+}
+
 /// The delay starts at the last promotion, even if no INFO has shown the node as a replica before it.
 #[test]
 fn a_promotion_between_two_infos_restarts_the_delay_of_a_conversion() {
