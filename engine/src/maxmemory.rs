@@ -49,11 +49,8 @@ impl<N: Node> Worker<N> {
     /// Whether a node that is out of memory refuses to start `command`. A script that declares no
     /// flags starts, and only its first write fails.
     pub(crate) fn needs_memory(&self, command: &Command) -> bool {
-        let is_refused = |flags: FunctionFlags| {
-            !flags.contains(FunctionFlags::NO_WRITES) && !flags.contains(FunctionFlags::ALLOW_OOM)
-        };
         command.spec.flags.contains(Flags::DENYOOM)
-            || self.declared_flags(command).is_some_and(is_refused)
+            || self.declared_flags(command).is_some_and(FunctionFlags::needs_memory)
     }
 
     /// Evicts keys or stalled clients if the node is over `maxmemory`. Runs periodically.

@@ -32,6 +32,11 @@ impl FunctionFlags {
     pub fn words(self) -> impl Iterator<Item = &'static str> {
         Self::WORDS.iter().filter(move |(flag, _)| self.intersects(*flag)).map(|(_, word)| *word)
     }
+
+    /// Whether a node that is out of memory refuses to start a script with these flags.
+    pub fn needs_memory(self) -> bool {
+        !self.intersects(FunctionFlags::NO_WRITES | FunctionFlags::ALLOW_OOM)
+    }
 }
 
 /// A script, split into its shebang flags and its code. The code starts at the newline that ends

@@ -365,7 +365,7 @@ impl<N: Node> Worker<N> {
                 "ERR Can not execute a script with write flag using *_ro command.",
             ));
         }
-        if out_of_memory && !flags.contains(FunctionFlags::ALLOW_OOM) {
+        if out_of_memory && flags.needs_memory() {
             return Err(Error::new(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));

@@ -686,7 +686,8 @@ fn a_transaction_with_a_script_that_needs_memory_is_refused_as_a_whole() {
     const SCRIPT: &str = "#!lua\nreturn redis.call('set', KEYS[1], 'v')";
     const LIBRARY: &str = "#!lua name=one\nredis.register_function('f', function() return 1 end)";
     let node = Node::ringfort(4);
-    let (mut client, mut admin) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut admin = node.connect();
     assert_eq!(client.run("SET kept value"), Reply::ok());
     assert_eq!(client.call(&["FUNCTION", "LOAD", LIBRARY]), Reply::bulk("one"));
     for script in [["EVAL", SCRIPT, "1", "new"], ["FCALL", "f", "1", "new"]] {
