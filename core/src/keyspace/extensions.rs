@@ -64,14 +64,22 @@ impl Keys<'_> {
         }
     }
 
-    /// Has the values that the key `old` links to refer to it as `new`. Call it before renaming.
-    pub fn rename_links(&mut self, old: &[u8], new: &[u8]) {
+    /// Deletes the expired keys that the value at `name` links to, and returns all its links. Call
+    /// it before changing a link, because a replica would still see those keys.
+    pub fn drop_expired_links(&mut self, name: &[u8]) -> LinkedKeys {
         let mut linked = LinkedKeys::new();
-        self.add_links(old, &mut linked);
+        self.add_links(name, &mut linked);
         for name in &linked {
             let key = self.key(name);
-            // A replica would still see an expired key, and change its link.
             self.drop_if_expired(&key);
+        }
+        linked
+    }
+
+    /// Has the values that the key `old` links to refer to it as `new`. Call it before renaming.
+    pub fn rename_links(&mut self, old: &[u8], new: &[u8]) {
+        for name in &self.drop_expired_links(old) {
+            let key = self.key(name);
             let Some(entry) = self.visible(&key).filter(|entry| !entry.is_cold()) else { continue };
             let Value::Extension(value) = entry.value() else { continue };
             let Some(descriptor) = value.descriptor() else { continue };

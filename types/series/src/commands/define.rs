@@ -148,15 +148,10 @@ fn parse_rule(args: &Args) -> Result<Rule, Error> {
     Ok(Rule::new(aggregator, Buckets { duration_ms, alignment }))
 }
 
-/// Looks up a series for a change of its rules, and deletes those of its linked keys that have expired.
-/// A replica would still see them, and refuse the change.
+/// Looks up a series for a change of its rules, and deletes its expired linked keys.
 fn look_up_with_links(keys: &mut Keys, key: &Key) -> CommandResult {
     write(keys, key)?;
-    let mut linked = Vec::new();
-    keys.add_links(key.bytes, &mut linked);
-    for name in &linked {
-        keys.write(&keys.key(name));
-    }
+    keys.drop_expired_links(key.bytes);
     Ok(())
 }
 
