@@ -127,9 +127,8 @@ impl Failover {
         if self.step >= FailoverStep::Reconfiguration { self.promoted } else { None }
     }
 
-    /// Whether a coordinated failover has paused the primary's writes, which would also block a
-    /// PUBLISH.
-    pub fn holds_writes(&self) -> bool {
+    /// Whether a coordinated failover is waiting for the primary, which pauses its writes meanwhile.
+    pub fn depends_on_primary(&self) -> bool {
         self.kind == FailoverKind::Coordinated
             && (FailoverStep::Order..=FailoverStep::Promotion).contains(&self.step)
     }
@@ -150,7 +149,7 @@ impl Primary {
                 FailoverStep::Election => self.await_votes(own),
                 FailoverStep::Selection => self.select_replica(own),
                 // A primary that is down cannot hand over, so an ordinary failover must replace it.
-                _ if self.failover.holds_writes() && self.agreed_down_ms.is_some() => {
+                _ if self.failover.depends_on_primary() && self.agreed_down_ms.is_some() => {
                     self.abort_and_retry(own, "-failover-abort-master-timeout")
                 }
                 FailoverStep::Order if self.failover.kind == FailoverKind::Coordinated => {

@@ -46,7 +46,7 @@ impl Primary {
         let before = std::mem::replace(&mut process.info, info);
         let is_newly_outranked = process.info.is_outranked && !before.is_outranked;
         // A sentinel that has restarted itself knows no earlier run ID.
-        let has_started_as_primary =
+        let has_returned_as_primary =
             role == Role::Primary && (reboots || process.info.has_started_as_primary);
         if reboots {
             self.event_of(own, replica, Level::Notice, "+reboot", "");
@@ -57,7 +57,7 @@ impl Primary {
         match replica {
             None if reboots => self.note_restart(own, before.replid),
             // No sentinel has promoted it: its configuration file still has its former role.
-            Some(at) if has_started_as_primary => {
+            Some(at) if has_returned_as_primary => {
                 self.replicas[at].succeeded.get_or_insert_with(BTreeSet::new);
             }
             Some(at) if is_promoted_again => self.replicas[at].succeeded = None,

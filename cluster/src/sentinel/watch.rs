@@ -32,7 +32,7 @@ impl Primary {
         // After a restart and during a handover, poll the primary more often, because its INFO shows the progress.
         let primary_info_ms = match self.restart {
             Some(_) => INFO_AWAITED_MS,
-            None if self.failover.holds_writes() => INFO_NEEDED_MS,
+            None if self.failover.depends_on_primary() => INFO_NEEDED_MS,
             None => info_ms,
         };
         watch(own, &mut self.process, primary_info_ms);
@@ -104,7 +104,7 @@ impl Primary {
         };
         // A node that has paused writes would block the PUBLISH, and every command behind it.
         let mut due: Vec<&mut Process> = Vec::new();
-        if !self.failover.holds_writes() {
+        if !self.failover.depends_on_primary() {
             due.push(&mut self.process);
         }
         due.extend(self.replicas.iter_mut().map(|replica| &mut replica.process));
