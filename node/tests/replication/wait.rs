@@ -7,7 +7,7 @@ use crate::common::replication::{
     PAIRS, Server, Stopped, assert_same_data, config_set, follow, follow_port, info_number_with,
     offset, replica_of, syncs, wait_for_link, write_bytes,
 };
-use crate::common::{Node, Reply, eventually};
+use crate::common::{Client, Node, Reply, eventually};
 
 #[test]
 fn wait_counts_the_replicas_that_have_the_writes_of_this_connection() {
@@ -259,25 +259,28 @@ fn good_replicas_are_counted_as_soon_as_one_arrives_or_leaves() {
     let mut client = primary.connect();
     let replica = Server::Ours(1).node();
     follow(&replica, &primary);
-    // The first round has a full sync, and the second a partial one.
-    for _ in 0..2 {
-        for is_online in [true, false] {
-            let is_counted = eventually("the replica's state changes", || {
-                let info = client.run("INFO replication").text();
-                let is_counted = info.contains("min_slaves_good_slaves:1");
-                (info.contains("state=online") == is_online).then_some(is_counted)
-            });
-            assert_eq!(is_counted, is_online);
-            if is_online {
-                // The replica cannot reconnect until the next round.
-                config_set(&replica, "masterauth", "wrong");
-                config_set(&replica, "masteruser", "nobody");
-                assert_eq!(client.run("CLIENT KILL TYPE replica"), Reply::Integer(1));
-            }
-        }
+    for partial_syncs in ["0", "1"] {
+        assert!(is_replica_counted_when(&mut client, |info| info.contains("state=online")));
+        assert_eq!(primary.info("sync_partial_ok"), partial_syncs);
+        // A replica asks for a partial sync only after it has loaded the full one.
+        assert_eq!(client.run("SET key value"), Reply::ok());
+        assert_same_data(&[&primary, &replica]);
+        // The replica cannot reconnect until the next round.
+        config_set(&replica, "masterauth", "wrong");
+        config_set(&replica, "masteruser", "nobody");
+        assert_eq!(client.run("CLIENT KILL TYPE replica"), Reply::Integer(1));
+        assert!(!is_replica_counted_when(&mut client, |info| !info.contains("state=online")));
         config_set(&replica, "masteruser", "");
         config_set(&replica, "masterauth", "");
     }
+}
+
+/// Whether the first INFO reply that meets `condition` reports a good replica.
+fn is_replica_counted_when(client: &mut Client, condition: fn(&str) -> bool) -> bool {
+    eventually("the replica's state changes", || {
+        let info = client.run("INFO replication").text();
+        condition(&info).then(|| info.contains("min_slaves_good_slaves:1"))
+    })
 }
 
 #[test]
