@@ -346,7 +346,7 @@ impl Start {
 }
 
 /// Whether every data node gets a tier that takes each value at once.
-fn has_eager_tier() -> bool {
+pub fn has_eager_tier() -> bool {
     std::env::var_os("RINGFORT_EAGER_TIER").is_some()
 }
 

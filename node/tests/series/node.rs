@@ -6,6 +6,7 @@ use super::{assert_sums_match, create_pairs, pipeline, with_eager_tier};
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::transcript;
 use crate::common::ledger::{counted_bytes, leave_room};
+use crate::common::node::has_eager_tier;
 use crate::common::replication::{config_set, number};
 use crate::common::{Node, Random, Reply, Start, eventually};
 
@@ -223,10 +224,17 @@ fn series_and_their_index_count_towards_maxmemory_and_are_freed() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     let add = |it| format!("TS.ADD cpu:{it} 1 1 LABELS host h{it} region eu job node metric cpu");
+    // A series that is still on its way to the tier would free memory after the measurement.
+    let settled_bytes = |series: i64| {
+        if has_eager_tier() {
+            wait_for_info(&node, "tier_keys", &series.to_string());
+        }
+        counted_bytes(&node)
+    };
     pipeline(&mut client, (0..SERIES).map(add));
-    let start_bytes = counted_bytes(&node);
+    let start_bytes = settled_bytes(SERIES);
     pipeline(&mut client, (SERIES..2 * SERIES).map(add));
-    let bytes_per_series = (counted_bytes(&node) - start_bytes) / SERIES;
+    let bytes_per_series = (settled_bytes(2 * SERIES) - start_bytes) / SERIES;
     assert!((200..=500).contains(&bytes_per_series), "{bytes_per_series}");
 
     config_set(&node, "maxmemory-policy", "allkeys-random");
