@@ -90,10 +90,10 @@ impl PersistenceError {
         PersistenceError::InFile { path: path.to_owned(), error: Box::new(error.into()) }
     }
 
-    /// Returns whether the data itself is unsupported, so that loading it again would fail too.
-    pub fn is_permanent(&self) -> bool {
+    /// Returns whether the data itself seems unsupported, so that loading it again would fail too.
+    pub fn may_be_permanent(&self) -> bool {
         match self {
-            PersistenceError::Rdb(error) => error.is_permanent(),
+            PersistenceError::Rdb(error) => error.may_be_permanent(),
             PersistenceError::MissingDatabase { .. }
             | PersistenceError::UnknownDialect(_)
             | PersistenceError::Library(_)

@@ -97,10 +97,30 @@ fn truncated_snapshot_fails_the_sync() {
     check_failed_sync("no snapshot data", full_resync());
 }
 
+/// Regression: damage that the parser meets before the checksum looks like unsupported data.
+#[test]
+fn a_snapshot_with_a_damaged_structure_is_retried() {
+    // The offsets are in the magic, a database number and a value type.
+    for ((at, byte), load) in [(0, b'X'), (10, 50), (11, 200)].into_iter().zip(DISKLESS_LOAD_MODES)
+    {
+        let mut damaged = snapshot();
+        damaged[at] = byte;
+        let primary = FakePrimary::start(move |number, _| match number {
+            1 => MockPsyncReply::ThenClose(counted(&damaged)),
+            _ => MockPsyncReply::KeepOpen(counted(&snapshot())),
+        });
+        let replica = Server::Ours(2).start().option("--repl-diskless-load", load).node();
+        follow_port(&replica, primary.port);
+        wait_for_link(&replica);
+        assert_eq!(primary.asked().len(), 2, "{load}");
+        assert_eq!(replica.connect().run("GET new"), Reply::bulk("data"), "{load}");
+    }
+}
+
 /// Regression: a replica must not keep retrying a snapshot that it can never load, because each
 /// retry costs the primary a new snapshot.
 #[test]
-fn unloadable_snapshot_is_not_retried() {
+fn unloadable_snapshot_is_retried_only_once() {
     let with = |at: usize, bytes: &[u8]| {
         let mut snapshot = snapshot();
         snapshot[at..at + bytes.len()].copy_from_slice(bytes);
@@ -124,12 +144,12 @@ fn unloadable_snapshot_is_not_retried() {
 }
 
 /// Asserts that a replica whose PSYNC gets the unloadable `answer` keeps its old data, reports the
-/// fault `what` in INFO, and does not retry by itself. It must sync again after the primary's
-/// replication ID changes (if `is_renamed`), or else after another REPLICAOF. `load` is its
-/// `repl-diskless-load` mode.
+/// fault `what` in INFO, and gives up after the second attempt. It must sync again after the
+/// primary's replication ID changes (if `is_renamed`), or else after another REPLICAOF. `load` is
+/// its `repl-diskless-load` mode.
 fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool) {
     let primary = FakePrimary::start(move |number, _| match number {
-        1 => MockPsyncReply::ThenClose(answer.clone()),
+        1 | 2 => MockPsyncReply::ThenClose(answer.clone()),
         _ => MockPsyncReply::KeepOpen(counted(&snapshot())),
     });
     let replica = Server::Ours(2).start().option("--repl-diskless-load", load).node();
@@ -138,7 +158,7 @@ fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool)
     follow_port(&replica, primary.port);
     // The replica polls INFO every few seconds to detect a new replication ID.
     primary.wait_for_info_requests(2);
-    assert_eq!(primary.asked().len(), 1, "{what}");
+    assert_eq!(primary.asked().len(), 2, "{what}");
     let fault = replica.info("primary_link_last_fault");
     assert!(fault.contains(what), "{fault}");
     assert_eq!(replica.info("master_link_status"), "down", "{what}");

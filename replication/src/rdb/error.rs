@@ -14,9 +14,9 @@ pub struct RdbError {
 }
 
 impl RdbError {
-    /// Whether the RDB error is in the sender's data, so that a retry would fail too. That is every
-    /// error except a checksum mismatch and truncation, which the transfer can cause.
-    pub fn is_permanent(&self) -> bool {
+    /// Whether the RDB error may be in the sender's data, so that a retry would fail too. A checksum
+    /// mismatch and truncation point to the transfer instead.
+    pub fn may_be_permanent(&self) -> bool {
         !matches!(self.reason, RdbErrorKind::Checksum { .. } | RdbErrorKind::CutShort)
     }
 }

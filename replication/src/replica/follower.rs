@@ -10,7 +10,8 @@
 //! Some data can never be loaded: an unsupported value type or RDB version, more databases than
 //! this node has, or functions that do not load. Each attempt would cost the primary a snapshot, so
 //! the replica *refuses* that primary, and only polls its replication ID. A new ID means that it
-//! was restarted, perhaps as another version, or replaced. REPLICAOF forces a retry.
+//! was restarted, perhaps as another version, or replaced. REPLICAOF forces a retry. Damage in
+//! transit causes the same errors before the checksum is reached, so only a second failure counts.
 //!
 //! A command that keeps failing is bypassed with a full sync, as [`ForcedResync`] decides. A
 //! primary that has lost data is refused too, as [`SyncGuard`] decides.
@@ -152,6 +153,8 @@ pub struct Follower {
     retry: Retry,
     pause_ms: u64,
     sync: Option<Sync>,
+    /// The replication ID of a primary whose data has seemed unsupported since the last good sync.
+    suspected: Option<Replid>,
     asks_takeover: bool,
     accepts_omissions: bool,
     /// The connection has ended, but its remaining commands cannot be applied yet.
@@ -168,6 +171,7 @@ impl Follower {
     pub fn set_primary(&mut self, host: String, port: u16, now_ms: u64) {
         let last_fault = std::mem::take(&mut self.report.last_fault);
         self.report = LinkReport { host, port, down_since_ms: now_ms, last_fault, refused: None };
+        self.suspected = None;
     }
 
     /// Starts to follow the primary. The follower must be [idle](Follower::is_idle).
@@ -473,9 +477,11 @@ impl Follower {
         }
     }
 
-    /// Handles a sync that cannot be loaded. `refused` is the primary's replication ID if no later
-    /// attempt could succeed.
-    pub fn handle_sync_failed(&mut self, reason: &str, refused: Option<Replid>, now_ms: u64) {
+    /// Handles a sync that cannot be loaded. `suspected` is the primary's replication ID if its
+    /// data seems unsupported.
+    pub fn handle_sync_failed(&mut self, reason: &str, suspected: Option<Replid>, now_ms: u64) {
+        let refused = suspected.filter(|replid| self.suspected == Some(*replid));
+        self.suspected = suspected.or(self.suspected);
         // After a forced resync, the stream may still continue from this node's offset.
         self.report.refused = if self.forced_resync.is_syncing() { None } else { refused };
         self.forced_resync.handle_sync_ended(false, now_ms);
@@ -487,6 +493,7 @@ impl Follower {
     /// meanwhile could not be applied.
     pub fn handle_sync_installed(&mut self, fault: Option<&str>, now_ms: u64) {
         self.sync = None;
+        self.suspected = None;
         self.forced_resync.handle_sync_ended(true, now_ms);
         if let Some(reason) = fault {
             return self.handle_fault(reason, now_ms);

@@ -481,8 +481,8 @@ pub(super) fn link_resumed(cx: &mut impl Context, point: ResumePoint) -> Option<
 pub(super) fn refuse_sync(cx: &mut impl Context, replid: Replid, fault: &PersistenceError) {
     send_cancel(cx);
     let reason = fault.to_string();
-    let refused = if fault.is_permanent() { Some(replid) } else { None };
-    update_follower(cx, |follower, now_ms| follower.handle_sync_failed(&reason, refused, now_ms));
+    let suspected = fault.may_be_permanent().then_some(replid);
+    update_follower(cx, |follower, now_ms| follower.handle_sync_failed(&reason, suspected, now_ms));
     if cx.replication().shared.follower().report().refused.is_some() {
         ringfort_server::warning!(
             "This node cannot load the data of its MASTER. It will retry when the MASTER's \

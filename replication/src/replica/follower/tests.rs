@@ -187,14 +187,41 @@ fn a_promotion_waits_for_the_link_and_the_installation() {
     assert!(follower.is_idle() && actions(&mut follower).is_empty());
 }
 
+/// Fails a sync with an error that suggests unsupported data in the history `replid`.
+fn fail_sync(follower: &mut Follower, replid: Replid) {
+    follower.handle_sync_began(true, true);
+    follower.handle_sync_failed("unknown type", Some(replid), 0);
+    follower.handle_link_closed(0);
+    assert!(is_discarded(follower));
+}
+
+fn reconnect(follower: &mut Follower) {
+    follower.tick(TIMEOUT_MS, follower.next_timeout_ms().unwrap());
+    connect(follower);
+}
+
+/// Regression: a snapshot that was damaged in transit stopped replication.
+#[test]
+fn the_first_failure_of_a_history_or_after_a_good_sync_is_retried() {
+    let [old, new] = [1, 2].map(|byte| Replid::from_random([byte; 20]));
+    let mut follower = linked();
+    for replid in [old, new] {
+        fail_sync(&mut follower, replid);
+        reconnect(&mut follower);
+    }
+    follower.handle_sync_began(true, true);
+    follower.handle_sync_installed(None, 0);
+    fail_sync(&mut follower, new);
+    assert_eq!(follower.report().refused, None);
+}
+
 #[test]
 fn a_refused_primary_is_only_polled_until_its_id_changes() {
     let [old, new] = [1, 2].map(|byte| Replid::from_random([byte; 20]));
     let mut follower = linked();
-    follower.handle_sync_began(true, true);
-    follower.handle_sync_failed("unknown type", Some(old), 0);
-    follower.handle_link_closed(0);
-    assert!(is_discarded(&mut follower));
+    fail_sync(&mut follower, old);
+    reconnect(&mut follower);
+    fail_sync(&mut follower, old);
     for replid in [Some(old), None, Some(new)] {
         follower.tick(TIMEOUT_MS, POLL_MS);
         let [FollowerAction::AskReplid { attempt }] = actions(&mut follower)[..] else { panic!() };
