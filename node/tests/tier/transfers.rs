@@ -162,6 +162,14 @@ fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
 /// Regression: a sync that advances must not be aborted, or a busy node never gets a replica.
 #[test]
 fn writers_wait_for_an_advancing_sync_that_leaves_the_tier_no_room() {
+    // In about one attempt of ten, the collector finds room for all the writes.
+    let was_blocked = (0..5).any(|_| check_sync_of_a_full_tier());
+    assert!(was_blocked, "the tier never ran out of room");
+}
+
+/// Asserts that a slow sync completes while a client overwrites a full tier. Returns whether the
+/// tier was blocked meanwhile.
+fn check_sync_of_a_full_tier() -> bool {
     let start = limited(4).option("--tier-size", "56mb").option("--rdbcompression", "no");
     let start = start.option("--maxmemory-policy", "allkeys-lru");
     let node = start.option("--repl-diskless-sync-delay", "0").node();
@@ -173,20 +181,25 @@ fn writers_wait_for_an_advancing_sync_that_leaves_the_tier_no_room() {
     eventually("the sync advances", || {
         (number(&node, "full_sync_bytes_per_second") > MB as i64).then_some(())
     });
-    std::thread::scope(|scope| {
+    let was_blocked = std::thread::scope(|scope| {
         // In the order of the file, the writer would only follow the snapshot.
         let set_scattered = |number: u64, _| {
             let key = format!("key:{}", number * 7919 % (2 * KEYS)).into_bytes();
             vec![b"SET".to_vec(), key, value(number, VALUE_BYTES)]
         };
         let mut client = node.connect();
-        scope.spawn(move || for_each_key(&mut client, 0..KEYS, set_scattered));
-        wait_for_info(&node, "tier_status", "blocked");
+        let writer = scope.spawn(move || for_each_key(&mut client, 0..KEYS, set_scattered));
+        let is_blocked = eventually("the tier is blocked, or the writer ends", || {
+            let is_blocked = node.info("tier_status") == "blocked";
+            (is_blocked || writer.is_finished()).then_some(is_blocked)
+        });
         relay.limit_rate(100 * MB);
+        is_blocked
     });
     wait_for_link(&replica);
     assert_same_data(&[&node, &replica]);
     assert!(!node.log().contains("Aborting the snapshot"), "{}", node.log());
+    was_blocked
 }
 
 /// Regression: the save was aborted, and its failure stopped all writes.
