@@ -66,9 +66,10 @@ fn fail_until_resync(follower: &mut Follower, mut now_ms: u64) -> u64 {
     }
 }
 
-/// Refuses the snapshot of a sync that has begun, and closes the link.
-fn refuse_snapshot(follower: &mut Follower, now_ms: u64) {
-    follower.handle_sync_failed("unknown type", Some(Replid::from_random([1; 20])), now_ms);
+/// Fails the sync that has begun with an error that suggests unsupported data in the history
+/// `replid`, and closes the link.
+fn refuse_snapshot(follower: &mut Follower, replid: Replid, now_ms: u64) {
+    follower.handle_sync_failed("unknown type", Some(replid), now_ms);
     follower.handle_link_closed(now_ms);
 }
 
@@ -92,7 +93,7 @@ fn a_refused_forced_resync_is_repeated_with_backoff() {
     let mut now_ms = fail_until_resync(&mut follower, 0);
     for pause_ms in [60_000, 120_000, 240_000] {
         follower.handle_sync_began(false, false);
-        refuse_snapshot(&mut follower, now_ms);
+        refuse_snapshot(&mut follower, Replid::from_random([1; 20]), now_ms);
         let linked_ms = follower.next_timeout_ms().unwrap();
         follower.tick(TIMEOUT_MS, linked_ms);
         assert!(!connect(&mut follower).wants_snapshot);
@@ -106,11 +107,15 @@ fn a_repeated_request_affects_only_a_stuck_replica_without_a_sync() {
     let mut follower = linked();
     assert!(!follower.handle_repeated_request(0));
     let now_ms = fail_until_resync(&mut follower, 0);
-    follower.handle_sync_began(false, false);
-    assert!(!follower.handle_repeated_request(now_ms));
-    refuse_snapshot(&mut follower, now_ms);
-    assert!(follower.handle_repeated_request(now_ms));
-    assert!(connect(&mut follower).wants_snapshot);
+    // Outside a forced resync, the second failure would refuse the primary.
+    for _ in 0..2 {
+        follower.handle_sync_began(false, false);
+        assert!(!follower.handle_repeated_request(now_ms));
+        refuse_snapshot(&mut follower, Replid::from_random([1; 20]), now_ms);
+        assert_eq!(follower.report.refused, None);
+        assert!(follower.handle_repeated_request(now_ms));
+        assert!(connect(&mut follower).wants_snapshot);
+    }
 }
 
 /// Regression: a transaction that keeps failing partway causes ever fewer full syncs.
@@ -187,11 +192,10 @@ fn a_promotion_waits_for_the_link_and_the_installation() {
     assert!(follower.is_idle() && actions(&mut follower).is_empty());
 }
 
-/// Fails a sync with an error that suggests unsupported data in the history `replid`.
+/// Begins a sync and [refuses its snapshot](refuse_snapshot).
 fn fail_sync(follower: &mut Follower, replid: Replid) {
     follower.handle_sync_began(true, true);
-    follower.handle_sync_failed("unknown type", Some(replid), 0);
-    follower.handle_link_closed(0);
+    refuse_snapshot(follower, replid, 0);
     assert!(is_discarded(follower));
 }
 
