@@ -1,6 +1,7 @@
 //! Replication, as primary and as replica.
 
-mod bad_peers;
+mod bad_primaries;
+mod bad_replicas;
 mod busy_replica;
 mod chain;
 mod demotion;
