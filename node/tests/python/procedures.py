@@ -364,9 +364,10 @@ def migrate_standalone():
         wait("the other replica", lambda: re.search(caught_up, old("INFO replication")))
         new.process.send_signal(signal.SIGCONT)
 
-    new.process.send_signal(signal.SIGSTOP)
+    # The script first waits for the successor's link, so the successor stops only after that.
+    link_wait, rest = script.split("; done\n", 1)
     threading.Thread(target=resume, daemon=True).start()
-    shell(script)
+    shell(f"{link_wait}; done\nkill -STOP {new.process.pid}\n{rest}")
     restart_all(writers, new, old, copy)
     # Going back.
     shell(exchange(script, old, new))
