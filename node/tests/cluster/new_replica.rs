@@ -7,7 +7,8 @@ use crate::common::cluster::{
     redis_cli_cluster, slots, wait_until_primary, wait_until_replica_of,
 };
 use crate::common::replication::{
-    Server, assert_same_data, syncs, wait_for_link, wait_until_caught_up,
+    Server, Stopped, assert_same_data, config_set, number, syncs, wait_for_link,
+    wait_until_caught_up,
 };
 use crate::common::{Node, Reply, eventually, field_in};
 
@@ -40,6 +41,37 @@ fn cluster_slots_lists_the_replica_of_an_empty_primary() {
     join(&nodes, &[0]);
     let known = slots(&nodes[0]);
     assert_eq!(known, [format!("0-16383 {} {}", id(&nodes[0]), id(&nodes[1]))]);
+}
+
+/// A replica that loads a snapshot cannot serve reads, even if it had synced before.
+#[test]
+fn cluster_slots_omits_a_replica_while_it_loads_a_full_resync() {
+    let [primary, replica] = joined(OURS, "0");
+    let alone = format!("0-16383 {}", id(&primary));
+    let both = format!("{alone} {}", id(&replica));
+    let wait_for_slots = |what: &str, wanted: &str| {
+        eventually(what, || (slots(&primary) == [wanted]).then_some(()));
+    };
+    wait_for_slots("the replica is listed", &both);
+
+    // The load of 1,000 keys outlasts the waits below, until the delay is removed.
+    config_set(&replica, "key-load-delay", "1000000");
+    config_set(&primary, "repl-backlog-size", "16kb");
+    let stopped = Stopped::freeze(&replica);
+    let mut client = primary.connect();
+    assert_eq!(client.run("CLIENT KILL TYPE replica"), Reply::Integer(1));
+    let value = "x".repeat(100_000);
+    eventually("the backlog has lost the replica's offset", || {
+        assert_eq!(client.call(&["SET", "large", &value]), Reply::ok());
+        (number(&primary, "repl_backlog_first_byte_offset") > 100_000).then_some(())
+    });
+    drop(stopped);
+    eventually("the replica loads", || (replica.info("loading") == "1").then_some(()));
+    wait_for_slots("the replica is omitted", &alone);
+
+    config_set(&replica, "key-load-delay", "0");
+    wait_for_slots("the replica is listed again", &both);
+    assert_same_data(&[&primary, &replica]);
 }
 
 /// Regression: a new replica must sync before a manual failover promotes it. Otherwise the old
