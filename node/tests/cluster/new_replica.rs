@@ -7,7 +7,7 @@ use crate::common::cluster::{
     redis_cli_cluster, slots, wait_until_primary, wait_until_replica_of,
 };
 use crate::common::replication::{
-    Server, Stopped, assert_same_data, config_set, number, syncs, wait_for_link,
+    Server, Stopped, assert_same_data, config_set, number, offset, syncs, wait_for_link,
     wait_until_caught_up,
 };
 use crate::common::{Node, Reply, eventually, field_in};
@@ -60,10 +60,11 @@ fn cluster_slots_omits_a_replica_while_it_loads_a_full_resync() {
     let stopped = Stopped::freeze(&replica);
     let mut client = primary.connect();
     assert_eq!(client.run("CLIENT KILL TYPE replica"), Reply::Integer(1));
+    let next_byte = offset(&primary) + 1;
     let value = "x".repeat(100_000);
     eventually("the backlog has lost the replica's offset", || {
         assert_eq!(client.call(&["SET", "large", &value]), Reply::ok());
-        (number(&primary, "repl_backlog_first_byte_offset") > 100_000).then_some(())
+        (number(&primary, "repl_backlog_first_byte_offset") > next_byte).then_some(())
     });
     drop(stopped);
     eventually("the replica loads", || (replica.info("loading") == "1").then_some(()));

@@ -13,6 +13,7 @@ use super::replication::{Server, follow_port, replication_field, wait_for_link};
 use super::reply::Reply;
 
 pub const REPLID: &str = "0123456789abcdef0123456789abcdef01234567";
+pub const OTHER_REPLID: &str = "fedcba9876543210fedcba9876543210fedcba98";
 pub const OFFSET: i64 = 1000;
 
 /// Returns a valid RDB in which the key `new` in database 0 has the value `data`. Its checksum is

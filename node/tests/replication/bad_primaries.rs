@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::client::frame;
 use crate::common::fake_primary::{
-    FakePrimary, MARK, MockPsyncReply, OFFSET, REPLID, counted, full_resync, linked, marked,
-    snapshot, wait_for_offset,
+    FakePrimary, MARK, MockPsyncReply, OFFSET, OTHER_REPLID, REPLID, counted, full_resync, linked,
+    marked, snapshot, wait_for_offset,
 };
 use crate::common::node::TemporaryDirectory;
 use crate::common::replication::{
@@ -19,8 +19,6 @@ use crate::common::replication::{
     wait_for_link_down,
 };
 use crate::common::{Reply, eventually};
-
-const OTHER_REPLID: &str = "fedcba9876543210fedcba9876543210fedcba98";
 
 const DISKLESS_LOAD_MODES: [&str; 3] = ["disabled", "on-empty-db", "swapdb"];
 

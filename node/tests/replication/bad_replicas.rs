@@ -2,13 +2,12 @@
 //! client.
 
 use crate::common::client::frame;
+use crate::common::fake_primary::OTHER_REPLID;
 use crate::common::replication::{
     Server, assert_same_data, config_set, fill, follow, number, offset, replica_of,
     replication_field, syncs,
 };
 use crate::common::{Client, Node, Reply, eventually, scaled};
-
-const OTHER_REPLID: &str = "fedcba9876543210fedcba9876543210fedcba98";
 
 /// Performs the replica handshake from a test client: announces `capabilities` with REPLCONF and
 /// sends `PSYNC replid from`. Returns the client and the reply line, with any snapshot still
@@ -122,7 +121,8 @@ fn psync_resumes_only_within_the_backlog() {
     read_snapshot(&mut client);
     client.send_command(&["REPLCONF", "ACK", "0"]);
     primary.connect().run("SET c d");
-    let (replid, end) = (primary.info("master_replid"), offset(&primary));
+    let replid = primary.info("master_replid");
+    let end = offset(&primary);
     let begin = number(&primary, "repl_backlog_first_byte_offset");
     let before = syncs(&primary);
     let upper = replid.to_uppercase();
