@@ -90,9 +90,10 @@ package: ## build a static binary as an archive and a .deb, in target/package
 test: SEARCHES = $(SHORT_SEARCHES)
 test: tools lint unit test-chart model ## install missing tools, then run the lints and a short form of every kind of test
 
+# Other systems, toolchains and architectures come last, because they fail least often.
 test-full: FULL = yes
 test-full: SEARCHES = all
-test-full: tools lint unit test-tier test-chart model test-oldest-rust test-install test-aarch64 test-shipping test-upgrade test-valkey ## the same with all seeds and searches, epoll, aarch64, fresh systems, the packages, upgrades and Valkey's suite
+test-full: tools lint unit test-tier test-chart model test-valkey test-shipping test-upgrade test-install test-oldest-rust test-aarch64 ## the same with all seeds and searches, epoll, aarch64, fresh systems, the packages, upgrades and Valkey's suite
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
