@@ -40,6 +40,8 @@ pub enum PersistenceError {
     /// The framing of a full sync's RDB is invalid.
     #[error(transparent)]
     Payload(#[from] BulkError),
+    #[error("the full sync has stalled before its announced length, which may be damaged")]
+    StalledSync,
     #[error("the data uses database {database}, but this node has only {databases} databases")]
     MissingDatabase { database: u32, databases: usize },
     #[error("a later release has written it, with the dialect '{0}'. Upgrade this node")]

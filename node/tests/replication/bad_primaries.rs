@@ -282,6 +282,74 @@ fn wrong_lengths_fail_the_sync() {
     check_failed_sync("snapshot longer than declared", bytes);
 }
 
+/// Builds an interleaved sync at offset 0, whose only frame of `rdb` announces `length` bytes.
+fn interleaved(rdb: &[u8], length: usize) -> Vec<u8> {
+    let mut bytes = format!("+INTERLEAVED {REPLID} 0 {OTHER_REPLID}\r\n").into_bytes();
+    bytes.extend_from_slice(b"S\0\0\0\0\0\0");
+    bytes.extend_from_slice(&(length as u32).to_le_bytes());
+    bytes.extend_from_slice(rdb);
+    // The last frame has the offset and its checksum, which is 0 too.
+    bytes.extend_from_slice(b"E\0\0\x01\0\0\0\x10\0\0\0");
+    bytes.extend_from_slice(&[0; 16]);
+    bytes
+}
+
+/// Answers the first PSYNC of replicas in each load mode with `damaged`, and keeps the link alive.
+/// Asserts that they keep their old data, report one of `faults`, and then sync again.
+fn check_damaged_sync_on_a_live_link(damaged: &[u8], faults: &[&str]) {
+    for (load, has_keys) in [("disabled", true), ("disabled", false), ("swapdb", true)] {
+        let damaged = damaged.to_vec();
+        let (retry, may_retry) = std::sync::mpsc::channel();
+        let primary = FakePrimary::start(move |number, _| {
+            if number == 1 {
+                return MockPsyncReply::KeepOpen(damaged.clone());
+            }
+            let _ = may_retry.recv();
+            MockPsyncReply::KeepOpen(interleaved(&snapshot(), snapshot().len()))
+        });
+        // Dropped before the mock, which waits for its script.
+        let retry: std::sync::mpsc::Sender<()> = retry;
+        let start = Server::Ours(4).start().option("--repl-diskless-load", load);
+        let replica = start.option("--repl-timeout", "2").node();
+        if has_keys {
+            replica.connect().run("SET old data");
+        }
+        let before = digest(&replica);
+        follow_port(&replica, primary.port);
+        let fault = eventually("the replica reports the damage", || {
+            if let Some(link) = primary.link.lock().unwrap().as_mut() {
+                // PINGs at the rate of this loop would be as fast as a slow transfer.
+                let _ = link.write_all(b"\n");
+            }
+            Some(replica.info("primary_link_last_fault")).filter(|fault| !fault.is_empty())
+        });
+        assert!(faults.iter().any(|expected| fault.contains(expected)), "{load}: {fault}");
+        assert_eq!(digest(&replica), before, "{load}");
+        drop(retry);
+        wait_for_link(&replica);
+        assert_eq!(replica.connect().run("KEYS *").texts(), ["new"], "{load}");
+    }
+}
+
+/// Regression: the primary's PINGs must not keep a sync alive that waits for bytes that do not exist.
+#[test]
+fn a_length_that_has_grown_in_transit_fails_the_sync() {
+    let rdb = snapshot();
+    let length = rdb.len() + 65_536;
+    let counted = [&full_resync(), format!("${length}\r\n").as_bytes(), &rdb].concat();
+    check_damaged_sync_on_a_live_link(&counted, &["has stalled", "length mismatch"]);
+    check_damaged_sync_on_a_live_link(&interleaved(&rdb, length), &["has stalled"]);
+}
+
+/// Regression: damage that looks like an end without a checksum must not load a part of the data.
+#[test]
+fn an_rdb_that_ends_before_its_transfer_fails_the_sync() {
+    let rdb = [&snapshot()[..], b"\x00\x04more\x04data\xff\0\0\0\0\0\0\0\0"].concat();
+    for damaged in [counted(&rdb), marked(&rdb, &MARK), interleaved(&rdb, rdb.len())] {
+        check_damaged_sync_on_a_live_link(&damaged, &["length mismatch", "EOF marker"]);
+    }
+}
+
 #[test]
 fn wrong_checksum_fails_the_sync() {
     let mut bytes = snapshot();

@@ -1,6 +1,8 @@
 //! The replica's side of an interleaved sync: splits the stream into the RDB and the log, checks
 //! it, and knows where to resume. Input may end at any byte.
 
+use std::ops::Range;
+
 use ringfort_store::rdb::crc64;
 
 use super::frame::{END_BYTES, End, FrameKind, HEADER_BYTES, Header};
@@ -163,6 +165,16 @@ impl Receiver {
     /// Returns the point from which a new connection must continue.
     pub fn resume_point(&self) -> ResumePoint {
         ResumePoint { token: self.token, position: self.position }
+    }
+
+    /// Returns the positions that the current frame of the RDB or the log still lacks.
+    pub fn missing(&self) -> Range<u64> {
+        match self.state {
+            State::Body { kind: FrameKind::Snapshot | FrameKind::Log, left_bytes } => {
+                self.position..self.position + left_bytes as u64
+            }
+            _ => Range::default(),
+        }
     }
 
     pub fn progress(&self) -> Progress {

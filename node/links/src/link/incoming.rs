@@ -22,10 +22,11 @@ use ringfort_persistence::PersistenceError;
 use ringfort_persistence::file_sink::{FileResult, FileSink};
 use ringfort_persistence::load::{LoadGuard, LoadPass, Loader, drop_load, try_begin_load};
 use ringfort_process::temporary_files;
-use ringfort_replication::bulk::{BulkReader, PayloadProgress};
+use ringfort_replication::bulk::{BulkError, BulkReader, PayloadProgress};
 use ringfort_replication::history::SyncPoint;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::{Part, Progress, Receiver, ResumePoint};
+use ringfort_replication::replica::BodyTimer;
 use ringfort_resp::log_text;
 use ringfort_server::holds::Cause;
 use ringfort_server::lock;
@@ -52,6 +53,7 @@ pub struct IncomingSync {
     replid: Replid,
     offset: u64,
     framing: Framing,
+    body_timer: BodyTimer,
     /// `None` once the whole RDB has arrived.
     receive: Option<Receive>,
     /// The loading mode while the RDB arrives.
@@ -158,10 +160,28 @@ impl IncomingSync {
                     receive.write(cx, bytes)?;
                 }
                 (Part::Snapshot(_), None) => unreachable!("only the log follows the end"),
-                (Part::End { consistent_at }, _) => self.install(cx, consistent_at),
+                (Part::End { consistent_at }, _) => {
+                    if let Some(ended) = self.loader().and_then(Loader::take_end) {
+                        check_length(self.snapshot_bytes, ended)?;
+                    }
+                    self.install(cx, consistent_at);
+                }
             }
         }
         Ok(length)
+    }
+
+    /// Fails if the input that has just arrived is too slow to be a part of the transfer.
+    fn check_pace(&mut self, cx: &impl Context) -> Result<(), PersistenceError> {
+        let missing = match &self.framing {
+            Framing::Bulk(bulk) => bulk.passed_bytes()..bulk.announced_bytes().unwrap_or(0),
+            Framing::Interleaved(receiver) => receiver.missing(),
+        };
+        let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+        if self.body_timer.handle_input(missing, timeout_ms, cx.now().mono_ms()) {
+            return Err(PersistenceError::StalledSync);
+        }
+        Ok(())
     }
 
     fn receive_bulk(
@@ -288,6 +308,15 @@ impl IncomingSync {
     }
 }
 
+/// Fails unless the RDB, which has `ended` after that many bytes, fills the transfer. Damage can look
+/// like an early end without a checksum.
+pub(super) fn check_length(announced: u64, ended: u64) -> Result<(), BulkError> {
+    if ended != announced {
+        return Err(BulkError::WrongLength { announced, ended });
+    }
+    Ok(())
+}
+
 /// Returns the full sync from the primary, if there is one and this is worker 0.
 pub(super) fn incoming(cx: &mut impl Context) -> Option<&mut IncomingSync> {
     cx.replication_mut().incoming.as_deref_mut()
@@ -351,6 +380,7 @@ pub(super) fn begin_sync(
         replid,
         offset,
         framing,
+        body_timer: BodyTimer::default(),
         receive: Some(receive),
         loading_mode,
         snapshot_bytes: 0,
@@ -417,7 +447,7 @@ pub(super) fn receive_sync(cx: &mut impl Context, is_log: bool, data: &[u8]) -> 
     let mut sync = cx.replication_mut().incoming.take()?;
     let result = match is_log {
         true => sync.buffer_log(cx, data).map(|()| data.len()),
-        false => sync.receive(cx, data),
+        false => sync.receive(cx, data).and_then(|used| sync.check_pace(cx).map(|()| used)),
     };
     let replid = sync.replid;
     sync.resume_when_loaded(cx);

@@ -30,7 +30,8 @@ use ringfort_server::tasks::{blocking, on_all_workers};
 use crate::Context;
 use crate::link::buffer::StreamBuffer;
 use crate::link::incoming::{
-    Receive, ReceivedFile, end_incoming, publish_report, refuse_sync, resume_receiving,
+    Receive, ReceivedFile, check_length, end_incoming, publish_report, refuse_sync,
+    resume_receiving,
 };
 use crate::link::{
     LinkPhase, become_streaming, close_link, forget_history_if_partial, is_stream_held,
@@ -188,7 +189,8 @@ async fn verify(
     path: &Path,
 ) -> Result<Arc<std::fs::File>, PersistenceError> {
     let file = load::open(cx, path).await?;
-    load::read_file(cx, &file, load_guard, false, LoadPass::Verify).await?;
+    let (_, end) = load::read_file(cx, &file, load_guard, false, LoadPass::Verify).await?;
+    check_length(file.metadata()?.len(), end.offset)?;
     Ok(file)
 }
 
