@@ -131,9 +131,18 @@ impl Machine {
     /// Follows `sender` if it has replaced the primary of this asynchronous shard. A primary and
     /// its replicas normally learn of a successor when it takes their slots. But the primary may
     /// have none, because it has returned its first slots or a replica has missed their arrival.
-    /// Then the config epoch alone decides.
-    pub(super) fn follow_newer_primary(&mut self, sender: NodeId, header: &Header) {
+    /// Then the config epoch alone decides. `told_shard` is the shard ID in the heartbeat.
+    pub(super) fn follow_newer_primary(
+        &mut self,
+        sender: NodeId,
+        told_shard: Option<NodeId>,
+        header: &Header,
+    ) {
         if header.primary.is_some() || self.facts.is_synchronous() {
+            return;
+        }
+        // An empty node may have sent this before it became a replica here, which changes no epoch.
+        if header.slots.is_empty() && told_shard != Some(self.myself().shard_id) {
             return;
         }
         let ours = self.my_primary().unwrap_or(self.myself());
@@ -183,9 +192,17 @@ impl Machine {
                         return false;
                     }
                     if followed.is_replica() && known_epoch <= header.config_epoch {
+                        // Two nodes follow each other. This one has won no election, and may lack
+                        // the keys, so it takes over only an empty shard.
+                        if primary == self.my_id() {
+                            if !slots.is_empty() {
+                                return false;
+                            }
+                            self.become_primary();
+                        }
                         self.set_as_primary(primary);
-                        self.state.node_mut(&primary).expect("a member").config_epoch =
-                            header.config_epoch;
+                        let winner = self.state.node_mut(&primary).expect("a member");
+                        winner.config_epoch = winner.config_epoch.max(header.config_epoch);
                         self.end_moves(&slots, primary);
                         self.state.assign_all(&slots, Some(primary));
                     }
@@ -281,19 +298,13 @@ impl Machine {
             self.todo.slots_changed = true;
             self.todo.health = true;
         }
-        self.reconfigure_after_claim(claimant, config_epoch, slots.is_empty(), lost);
+        self.reconfigure_after_claim(claimant, config_epoch, lost);
     }
 
     /// Reacts to a slot claim by `claimant`. `lost` has the slots that it took from this node's
-    /// shard, and `claims_nothing` says that it claims no slots at all. If this shard has none
-    /// left, this node becomes a replica of the new owner, now or once the claim is confirmed.
-    fn reconfigure_after_claim(
-        &mut self,
-        claimant: NodeId,
-        config_epoch: u64,
-        claims_nothing: bool,
-        lost: SlotSet,
-    ) {
+    /// shard. If this shard has none left, this node becomes a replica of the new owner, now or
+    /// once the claim is confirmed.
+    fn reconfigure_after_claim(&mut self, claimant: NodeId, config_epoch: u64, lost: SlotSet) {
         let is_same_shard =
             self.state.node(&claimant).expect("a member").shard_id == self.myself().shard_id;
         if !lost.is_empty() && is_same_shard {
@@ -303,11 +314,6 @@ impl Machine {
         let my_primary = myself.primary.unwrap_or(myself.id);
         let shard_is_empty =
             self.state.node(&my_primary).is_none_or(|primary| primary.slots_len() == 0);
-        let won_without_slots = claims_nothing
-            && shard_is_empty
-            && is_same_shard
-            && my_primary != claimant
-            && self.epoch_of(myself.id) < config_epoch;
         let lost_the_last = !lost.is_empty() && shard_is_empty;
         // A former replica of ours may have taken most slots earlier, and another shard the last
         // ones.
@@ -315,7 +321,7 @@ impl Machine {
             node.shard_id == myself.shard_id && node.slots_len() > 0 && node.is_primary()
         });
         let successor = successor.map(|node| node.id);
-        if won_without_slots || lost_the_last && self.is_successor(claimant) {
+        if lost_the_last && self.is_successor(claimant) {
             return self.follow(claimant);
         }
         // Only a claim above `owned_epoch` deletes the keys. A claim with a lower epoch than the
@@ -594,6 +600,20 @@ mod tests {
         let header = Header { sender: old, primary: Some(new), ..machine.header() };
         assert!(machine.update_replica(old, new, &header));
         assert_eq!(machine.myself().primary, Some(new));
+    }
+
+    /// Regression: a heartbeat alone gave a replica its primary's slots, while it kept replicating.
+    #[test]
+    fn replica_takes_no_slots_from_a_primary_that_claims_to_follow_it() {
+        let [myself, primary] = [1, 2].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::REPLICA, primary, Some(primary)));
+        state.insert(node(primary, NodeFlags::PRIMARY, primary, None));
+        state.assign(Slot::new(0).unwrap(), Some(primary));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        let header = Header { sender: primary, primary: Some(myself), ..machine.header() };
+        assert!(!machine.update_replica(primary, myself, &header));
+        assert_eq!(machine.myself().primary, Some(primary));
+        assert_eq!(machine.myself().slots_len(), 0);
     }
 
     /// Regression: a primary that has lost its last slots becomes a replica even if the node that

@@ -277,12 +277,12 @@ impl Machine {
                 }
                 if self.apply_claims(link, id, header) {
                     // A heartbeat can arrive after its sender has joined another shard.
-                    let led_shard = if header.is_elected { gossip.shard_id() } else { None };
+                    let told_shard = gossip.shard_id();
                     self.apply_gossip(id, gossip);
-                    if let Some(shard_id) = led_shard {
+                    if let Some(shard_id) = told_shard.filter(|_| header.is_elected) {
                         self.handle_leader(id, shard_id, header);
                     }
-                    self.follow_newer_primary(id, header);
+                    self.follow_newer_primary(id, told_shard, header);
                 }
             }
         } else if kind == HeartbeatKind::Meet && self.accepts_meet(header, &gossip)

@@ -4,6 +4,7 @@
 //!
 //! - `rules`: invariants that are checked after every step and at the end
 //! - `scenarios`: tests of individual behaviours
+//! - `new_shards`: replicas that join a primary without slots
 //! - `seeds`: a thousand small clusters with random faults
 //! - `slot_moves`: the same, while slots migrate with their keys
 //! - `fleets`: clusters with data that lose one node at a time
@@ -16,6 +17,7 @@ mod fleets;
 mod fuzz;
 mod large;
 mod network;
+mod new_shards;
 mod rules;
 mod scenarios;
 mod seeds;
