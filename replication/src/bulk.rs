@@ -159,9 +159,7 @@ impl BulkReader {
     /// announced length or the position of the EOF marker disagrees.
     pub fn payload_ended(&mut self, ended: u64) -> Result<(), BulkError> {
         match &self.state {
-            BulkState::Length { announced, .. } if *announced != ended => {
-                return Err(BulkError::WrongLength { announced: *announced, ended });
-            }
+            BulkState::Length { announced, .. } => check_length(*announced, ended)?,
             // The whole payload has already been passed on.
             BulkState::Done if ended < self.passed => {
                 return Err(BulkError::WrongLength { announced: self.passed, ended });
@@ -172,6 +170,15 @@ impl BulkReader {
         self.ended = Some(ended);
         Ok(())
     }
+}
+
+/// Fails unless the RDB, which has `ended` after that many bytes, fills the transfer. Damage can look
+/// like an early end without a checksum.
+pub fn check_length(announced: u64, ended: u64) -> Result<(), BulkError> {
+    if ended != announced {
+        return Err(BulkError::WrongLength { announced, ended });
+    }
+    Ok(())
 }
 
 impl Default for BulkReader {

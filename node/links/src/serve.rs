@@ -188,7 +188,7 @@ fn replica_connections(cx: &impl Context) -> Vec<ConnectionId> {
 /// out, and updates their pending byte counts and throttles.
 pub fn watch_replicas(cx: &mut impl Context) {
     let now_ms = cx.now().mono_ms();
-    let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+    let timeout_ms = cx.config().replication.timeout_ms();
     let limits = stream_limits(cx);
     update_may_throttle(cx, limits.is_some());
     older_replicas::update(cx);

@@ -278,7 +278,7 @@ pub fn resume(
 /// on worker 0.
 pub fn expire_transfers(cx: &mut impl Context) {
     let now_ms = cx.now().mono_ms();
-    let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+    let timeout_ms = cx.config().replication.timeout_ms();
     // A snapshot that is still due sets this again before the next call.
     let is_awaited = cx.replication().shared.persistence.take_snapshot_awaited();
     for transfer in all(cx) {

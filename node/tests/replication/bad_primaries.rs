@@ -294,8 +294,8 @@ fn interleaved(rdb: &[u8], length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Answers the first PSYNC of replicas in each load mode with `damaged`, and keeps the link alive.
-/// Asserts that they keep their old data, report one of `faults`, and then sync again.
+/// Answers the first PSYNC with `damaged`, and keeps the link alive. Asserts that replicas which
+/// load from a file or from the socket keep their old data, report one of `faults`, and sync again.
 fn check_damaged_sync_on_a_live_link(damaged: &[u8], faults: &[&str]) {
     for (load, has_keys) in [("disabled", true), ("disabled", false), ("swapdb", true)] {
         let damaged = damaged.to_vec();

@@ -71,3 +71,10 @@ directives! {
         propagation_error_behavior: PropagationError = "propagation-error-behavior", ValueSyntax::Own, 0, "ignore";
     }
 }
+
+impl Replication {
+    /// Returns `repl-timeout` in milliseconds.
+    pub fn timeout_ms(&self) -> u64 {
+        u64::from(self.repl_timeout_seconds) * 1000
+    }
+}

@@ -50,7 +50,7 @@ pub fn update_follower<T>(cx: &mut impl Context, input: impl FnOnce(&mut Followe
 
 /// Passes the current time to the follower, so that it handles its timeouts.
 pub(super) fn tick_follower(cx: &mut impl Context) {
-    let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+    let timeout_ms = cx.config().replication.timeout_ms();
     update_follower(cx, |follower, _| follower.tick(timeout_ms, monotonic_us() / 1000));
 }
 

@@ -22,7 +22,7 @@ use ringfort_persistence::PersistenceError;
 use ringfort_persistence::file_sink::{FileResult, FileSink};
 use ringfort_persistence::load::{LoadGuard, LoadPass, Loader, drop_load, try_begin_load};
 use ringfort_process::temporary_files;
-use ringfort_replication::bulk::{BulkError, BulkReader, PayloadProgress};
+use ringfort_replication::bulk::{BulkReader, PayloadProgress, check_length};
 use ringfort_replication::history::SyncPoint;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::{Part, Progress, Receiver, ResumePoint};
@@ -177,7 +177,7 @@ impl IncomingSync {
             Framing::Bulk(bulk) => bulk.passed_bytes()..bulk.announced_bytes().unwrap_or(0),
             Framing::Interleaved(receiver) => receiver.missing(),
         };
-        let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+        let timeout_ms = cx.config().replication.timeout_ms();
         if self.body_timer.handle_input(missing, timeout_ms, cx.now().mono_ms()) {
             return Err(PersistenceError::StalledSync);
         }
@@ -306,15 +306,6 @@ impl IncomingSync {
     fn loader(&mut self) -> Option<&mut Loader> {
         self.receive.as_mut()?.loader.as_mut()
     }
-}
-
-/// Fails unless the RDB, which has `ended` after that many bytes, fills the transfer. Damage can look
-/// like an early end without a checksum.
-pub(super) fn check_length(announced: u64, ended: u64) -> Result<(), BulkError> {
-    if ended != announced {
-        return Err(BulkError::WrongLength { announced, ended });
-    }
-    Ok(())
 }
 
 /// Returns the full sync from the primary, if there is one and this is worker 0.
@@ -447,7 +438,10 @@ pub(super) fn receive_sync(cx: &mut impl Context, is_log: bool, data: &[u8]) -> 
     let mut sync = cx.replication_mut().incoming.take()?;
     let result = match is_log {
         true => sync.buffer_log(cx, data).map(|()| data.len()),
-        false => sync.receive(cx, data).and_then(|used| sync.check_pace(cx).map(|()| used)),
+        false => sync.receive(cx, data).and_then(|used| {
+            sync.check_pace(cx)?;
+            Ok(used)
+        }),
     };
     let replid = sync.replid;
     sync.resume_when_loaded(cx);

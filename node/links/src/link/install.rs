@@ -20,6 +20,7 @@ use ringfort_engine::locks::writes_settled;
 use ringfort_persistence::append_only::rewrite::rewrite_if_due;
 use ringfort_persistence::load::{self, Duplicates, LoadGuard, LoadPass, Loader, StreamPosition};
 use ringfort_persistence::{PersistenceError, snapshot, stored};
+use ringfort_replication::bulk::check_length;
 use ringfort_replication::history::SyncPoint;
 use ringfort_resp::log_text;
 use ringfort_server::Handle;
@@ -30,8 +31,7 @@ use ringfort_server::tasks::{blocking, on_all_workers};
 use crate::Context;
 use crate::link::buffer::StreamBuffer;
 use crate::link::incoming::{
-    Receive, ReceivedFile, check_length, end_incoming, publish_report, refuse_sync,
-    resume_receiving,
+    Receive, ReceivedFile, end_incoming, publish_report, refuse_sync, resume_receiving,
 };
 use crate::link::{
     LinkPhase, become_streaming, close_link, forget_history_if_partial, is_stream_held,

@@ -16,7 +16,7 @@ use crate::link::{PrimaryLink, has_pending_commands, push_ack};
 /// Periodically sends acknowledgements or keepalives to the primary, and closes a link that has
 /// timed out.
 pub fn watch_link(cx: &mut impl Context) {
-    let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+    let timeout_ms = cx.config().replication.timeout_ms();
     tick_follower(cx);
     note_progress(cx);
     let replication = &cx.replication();
