@@ -630,9 +630,6 @@ impl Drop for Node {
         let log = self.process.log();
         let broken = ended || log.contains("panicked at");
         if thread::panicking() {
-            if self.is_redis() {
-                return;
-            }
             let tail: Vec<&str> = log.lines().rev().take(20).collect();
             let tail: Vec<&str> = tail.into_iter().rev().collect();
             eprintln!("last lines of the log of port {}:\n{}", self.port, tail.join("\n"));

@@ -286,7 +286,12 @@ fn a_former_primary_with_a_forgotten_history_is_not_a_stranger() {
 
 #[test]
 fn ringfort_nodes_make_redis_sentinels_replace_the_primary() {
-    Group::start(OURS.start(), &[OURS, Server::Redis], Server::Redis, 4000).check_restart(|_| {});
+    let mut group =
+        Group::start(OURS.start(), &[OURS, Server::Redis], Server::Redis, NEVER_DOWN_MS);
+    // Two candidates can split the vote, and would retry only after the primary has given up.
+    let be_candidate = format!("SENTINEL SET {GROUP} down-after-milliseconds 4000 quorum 1");
+    run_all(&mut group.sentinels[0].connect(), &[&be_candidate]);
+    group.check_restart(|_| {});
 }
 
 #[test]
