@@ -162,20 +162,23 @@ fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
 /// Regression: a sync that advances must not be aborted, or a busy node never gets a replica.
 #[test]
 fn writers_wait_for_an_advancing_sync_that_leaves_the_tier_no_room() {
-    // In about one attempt of ten, the collector finds room for all the writes.
-    let was_blocked = (0..5).any(|_| check_sync_of_a_full_tier());
+    // The collector may find room for all the writes. That is likely in an interleaved sync, which
+    // slows the writer to the pace of the link.
+    let was_blocked = check_sync_of_a_full_tier("yes", 4 * MB)
+        || (0..4).any(|_| check_sync_of_a_full_tier("no", 2 * MB));
     assert!(was_blocked, "the tier never ran out of room");
 }
 
 /// Asserts that a slow sync completes while a client overwrites a full tier. Returns whether the
-/// tier was blocked meanwhile.
-fn check_sync_of_a_full_tier() -> bool {
+/// tier was blocked meanwhile. `interleaved` is the value of `repl-interleaved-sync`.
+fn check_sync_of_a_full_tier(interleaved: &str, bytes_per_second: u64) -> bool {
     let start = limited(4).option("--tier-size", "56mb").option("--rdbcompression", "no");
     let start = start.option("--maxmemory-policy", "allkeys-lru");
+    let start = start.option("--repl-interleaved-sync", interleaved);
     let node = start.option("--repl-diskless-sync-delay", "0").node();
     fill(&node, 2 * KEYS, VALUE_BYTES);
     let relay = ThrottledRelay::to(node.port(), u64::MAX);
-    relay.limit_rate(4 * MB);
+    relay.limit_rate(bytes_per_second);
     let replica = Server::Ours(1).node();
     follow_port(&replica, relay.port());
     eventually("the sync advances", || {
