@@ -4,7 +4,7 @@
 //! The primary may have been down, frozen, or on the minority side of a partition, and a replica
 //! may have been elected in its place. So it pings the voters and waits until a majority has
 //! answered a ping sent since its return. If a replica has taken over, the primary learns of the
-//! newer claim and follows that node (see `claims`).
+//! newer claim and follows that node (see `succession`).
 //!
 //! - Ringfort nodes send slot ownership updates before such an answer, on the same link.
 //! - Redis and Valkey nodes send the updates on another link. Their answers count only after a

@@ -24,7 +24,8 @@
 //! | `handshake`, `addresses` | how nodes become members, and how they are found after they move |
 //! | `failure`, `voters` | failure detection |
 //! | `health` | whether the cluster can serve clients (`cluster_state`) |
-//! | `claims` | roles, slot ownership and config epochs |
+//! | `claims`, `epochs` | slot ownership and config epochs |
+//! | `roles`, `succession` | primaries and replicas, and when a node follows another |
 //! | `copy` | whether a replica has a complete copy of its primary's data |
 //! | `election`, `voting` | automatic failover, at the candidate and at the voters |
 //! | `manual_failover` | CLUSTER FAILOVER |
@@ -57,6 +58,7 @@ mod copy;
 mod data_facts;
 mod draining;
 mod election;
+mod epochs;
 mod failure;
 mod gossip;
 mod handshake;
@@ -66,12 +68,14 @@ mod links;
 mod logged_slots;
 mod manual_failover;
 mod migration;
+mod roles;
 mod slot_claims;
 mod slot_grants;
 mod slot_moves;
 mod slot_record;
 mod strays;
 mod streamed;
+mod succession;
 mod voters;
 mod voting;
 
