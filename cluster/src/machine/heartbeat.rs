@@ -276,13 +276,9 @@ impl Machine {
                     self.move_node(id, header.ip.unwrap_or(peer_ip), header.ports);
                 }
                 if self.apply_claims(link, id, header) {
-                    // A heartbeat can arrive after its sender has joined another shard.
                     let told_shard = gossip.shard_id();
                     self.apply_gossip(id, gossip);
-                    if let Some(shard_id) = told_shard.filter(|_| header.is_elected) {
-                        self.handle_leader(id, shard_id, header);
-                    }
-                    self.follow_newer_primary(id, told_shard, header);
+                    self.follow_new_leader(id, told_shard, header);
                 }
             }
         } else if kind == HeartbeatKind::Meet && self.accepts_meet(header, &gossip)

@@ -46,56 +46,17 @@ impl Machine {
         self.end_manual_failover();
     }
 
-    /// Records that `sender` is a replica of `primary`. If it was a primary, its slots pass to
-    /// `primary` after a failover within the shard, and are otherwise unassigned. Returns `false`
-    /// if the message is stale and must be ignored.
+    /// Records that `sender` is a replica of `primary`. Returns `false` if the message is stale and
+    /// must be ignored.
     pub(super) fn update_replica(
         &mut self,
         sender: NodeId,
         primary: NodeId,
         header: &Header,
     ) -> bool {
-        let node = self.state.node(&sender).expect("a member");
-        let followed = self.state.member(&primary);
-        if node.is_primary() {
-            let slots = node.slots().clone();
-            match followed.filter(|followed| followed.shard_id == node.shard_id) {
-                // The sender was failed over within its shard. We may not have heard from the
-                // winner yet.
-                Some(followed) => {
-                    let known_epoch = self.epoch_of(sender).max(self.epoch_of(primary));
-                    // An older epoch shows that the message is stale, unless the sender had no
-                    // slots. Such a primary may have had a higher epoch than the node that it now
-                    // follows.
-                    if !slots.is_empty() && known_epoch > header.config_epoch {
-                        return false;
-                    }
-                    if followed.is_replica() && known_epoch <= header.config_epoch {
-                        // Two nodes follow each other. This one has won no election, and may lack
-                        // the keys, so it takes over only an empty shard.
-                        if primary == self.my_id() {
-                            if !slots.is_empty() {
-                                return false;
-                            }
-                            self.become_primary();
-                        }
-                        self.set_as_primary(primary);
-                        let winner = self.state.node_mut(&primary).expect("a member");
-                        winner.config_epoch = winner.config_epoch.max(header.config_epoch);
-                        self.end_moves(&slots, primary);
-                        self.state.assign_all(&slots, Some(primary));
-                    }
-                    // An operator may have named the sender in SETSLOT after it had lost its slots.
-                    // ASK would then send clients to a replica, so name its primary instead.
-                    let ClusterState { migrating, importing, .. } = &mut self.state;
-                    let ends = migrating.values_mut().chain(importing.values_mut());
-                    ends.filter(|id| **id == sender).for_each(|id| *id = primary);
-                }
-                None => self.state.assign_all(&slots, None),
-            }
-            let node = self.state.node_mut(&sender).expect("a member");
-            node.flags -= NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO;
-            self.todo.persist_slot_map();
+        let was_primary = self.state.node(&sender).expect("a member").is_primary();
+        if was_primary && !self.demote(sender, primary, header) {
+            return false;
         }
         let node = self.state.node_mut(&sender).expect("a member");
         node.flags.set(NodeFlags::REPLICA, true);
@@ -114,6 +75,63 @@ impl Machine {
         if is_news || self.myself().primary == Some(sender) {
             self.leave_replica();
         }
+        true
+    }
+
+    /// Records that the primary `sender` now follows `primary`. Its slots pass to that node after a
+    /// failover within the shard, and are otherwise unassigned. Returns `false` if the message must
+    /// be ignored.
+    fn demote(&mut self, sender: NodeId, primary: NodeId, header: &Header) -> bool {
+        let node = self.state.node(&sender).expect("a member");
+        let slots = node.slots().clone();
+        let is_failover =
+            self.state.member(&primary).is_some_and(|followed| followed.shard_id == node.shard_id);
+        if !is_failover {
+            self.state.assign_all(&slots, None);
+        } else if !self.record_failover(sender, primary, &slots, header) {
+            return false;
+        }
+        let node = self.state.node_mut(&sender).expect("a member");
+        node.flags -= NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO;
+        self.todo.persist_slot_map();
+        true
+    }
+
+    /// Records a failover that `former`, the owner of `slots`, reports in `header`. This node may not
+    /// have heard from the `winner` yet. Returns `false` if the report must be ignored.
+    fn record_failover(
+        &mut self,
+        former: NodeId,
+        winner: NodeId,
+        slots: &SlotSet,
+        header: &Header,
+    ) -> bool {
+        let is_outdated = self.epoch_of(former).max(self.epoch_of(winner)) > header.config_epoch;
+        // A primary without slots may have had a higher epoch than the node that it now follows.
+        if is_outdated && !slots.is_empty() {
+            return false;
+        }
+        let is_news = !is_outdated && self.state.node(&winner).expect("a member").is_replica();
+        if is_news && winner == self.my_id() {
+            // Two nodes follow each other. This one has won no election, and may lack the keys, so
+            // it takes over only an empty shard.
+            if !slots.is_empty() {
+                return false;
+            }
+            self.become_primary();
+        }
+        if is_news {
+            self.set_as_primary(winner);
+            let node = self.state.node_mut(&winner).expect("a member");
+            node.config_epoch = node.config_epoch.max(header.config_epoch);
+            self.end_moves(slots, winner);
+            self.state.assign_all(slots, Some(winner));
+        }
+        // An operator may have named the former primary in SETSLOT after it had lost its slots. ASK
+        // would then send clients to a replica, so name its primary instead.
+        let ClusterState { migrating, importing, .. } = &mut self.state;
+        let ends = migrating.values_mut().chain(importing.values_mut());
+        ends.filter(|id| **id == former).for_each(|id| *id = winner);
         true
     }
 

@@ -90,52 +90,40 @@ impl Machine {
         }
     }
 
-    /// Handles a heartbeat from the primary that the synchronous shard `shard_id` has elected. Any
-    /// other primary of that shard cannot commit writes, so it loses its slots, and it and its
-    /// replicas follow the elected one.
-    pub(super) fn handle_leader(&mut self, sender: NodeId, shard_id: NodeId, header: &Header) {
-        let leader = self.state.node(&sender);
-        if !leader.is_some_and(|node| node.is_primary() && node.shard_id == shard_id) {
-            return;
-        }
-        self.void_former_claims(sender, shard_id, header);
-        // A primary and its replicas normally learn of a successor when it takes their slots. That
-        // never happens if the primary has none, so compare the config epochs.
-        let ours = self.my_primary().unwrap_or(self.myself());
-        let is_superseded = ours.config_epoch < header.config_epoch
-            || ours.config_epoch == header.config_epoch && self.is_unelected();
-        if self.is_in_own_shard(sender)
-            && ours.id != sender
-            && ours.slots_len() == 0
-            && is_superseded
-        {
-            self.follow(sender);
-        }
-    }
-
-    /// Follows `sender` if it has replaced the primary of this asynchronous shard. A primary and
-    /// its replicas normally learn of a successor when it takes their slots. But the primary may
-    /// have none, because it has returned its first slots or a replica has missed their arrival.
-    /// Then the config epoch alone decides. `told_shard` is the shard ID in the heartbeat.
-    pub(super) fn follow_newer_primary(
+    /// Follows `sender` if its heartbeat shows that it leads this shard, although it has taken no
+    /// slots from this node's primary. That primary may have none, because it has returned its first
+    /// slots or a replica has missed their arrival. `told_shard` is the shard ID in the heartbeat.
+    pub(super) fn follow_new_leader(
         &mut self,
         sender: NodeId,
         told_shard: Option<NodeId>,
         header: &Header,
     ) {
-        if header.primary.is_some() || self.facts.is_synchronous() {
-            return;
-        }
-        // An empty node may have sent this before it became a replica here, which changes no epoch.
-        if header.slots.is_empty() && told_shard != Some(self.myself().shard_id) {
-            return;
+        // The heartbeat's own gossip may have said to forget its sender.
+        let Some(node) = self.state.node(&sender) else { return };
+        let shard_id = node.shard_id;
+        // A heartbeat can arrive after its sender has joined another shard, or has become a replica
+        // in this one, which changes no epoch.
+        let is_in_told_shard = told_shard == Some(shard_id);
+        let is_elected = header.is_elected && node.is_primary() && is_in_told_shard;
+        if is_elected {
+            self.void_former_claims(sender, shard_id, header);
         }
         let ours = self.my_primary().unwrap_or(self.myself());
-        let is_superseded = ours.is_primary()
-            && ours.id != sender
-            && ours.slots_len() == 0
-            && ours.config_epoch < header.config_epoch;
-        if is_superseded && self.is_successor(sender) {
+        if ours.id == sender || ours.slots_len() > 0 || !self.is_in_own_shard(sender) {
+            return;
+        }
+        let is_newer = header.config_epoch > ours.config_epoch;
+        let leads = if is_elected {
+            // No other primary of a synchronous shard can commit writes.
+            is_newer || header.config_epoch == ours.config_epoch && self.is_unelected()
+        } else {
+            let is_rival =
+                header.primary.is_none() && ours.is_primary() && self.is_successor(sender);
+            let is_current = is_in_told_shard || !header.slots.is_empty();
+            is_newer && is_rival && is_current && !self.facts.is_synchronous()
+        };
+        if leads {
             self.follow(sender);
         }
     }
@@ -235,9 +223,9 @@ mod tests {
             let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
             let header = leader_header(&machine, new, 2);
             // The node has led a shard of its own before it joined this one.
-            machine.handle_leader(new, new, &header);
+            machine.follow_new_leader(new, Some(new), &header);
             assert_eq!(machine.myself().primary, Some(old));
-            machine.handle_leader(new, old, &header);
+            machine.follow_new_leader(new, Some(old), &header);
             assert_eq!(machine.myself().primary, Some(new));
             assert_eq!(machine.state.owner(uncommitted).unwrap().id, new);
             assert!(machine.disclaimed.contains(uncommitted));
@@ -262,7 +250,7 @@ mod tests {
             let mut machine = Machine::new(state, Config::default(), facts, 1, 0);
             let header = leader_header(&machine, leader, leader_epoch);
             machine.resolve_collision(leader, &header);
-            machine.handle_leader(leader, myself, &header);
+            machine.follow_new_leader(leader, Some(myself), &header);
             assert_eq!(machine.myself().primary, expected, "epoch {leader_epoch}");
         }
     }
