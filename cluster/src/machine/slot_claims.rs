@@ -256,11 +256,12 @@ impl Machine {
     }
 
     /// Whether `node` is a replica that could take over without the keys of an accepted migration.
-    /// One that reports offset 0 has no copy of the data, so it cannot.
+    /// That includes one at offset 0, which may have a copy of an empty primary, or be about to
+    /// finish a sync that began before the migration.
     pub(super) fn lacks_imported_keys(&self, node: &Node) -> bool {
         let Some(import) = self.unreplicated else { return false };
         node.primary == Some(self.my_id())
-            && (1..import.offset).contains(&node.offset)
+            && node.offset < import.offset
             && !node.has_failed()
             && !node.flags.contains(NodeFlags::NO_FAILOVER)
     }

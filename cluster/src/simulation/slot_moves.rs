@@ -490,6 +490,29 @@ fn successor_without_the_keys_returns_an_accepted_slot() {
     check_slot_returns(world);
 }
 
+/// Regression: the same if that replica is at offset 0, because its shard has had no writes.
+#[test]
+fn successor_at_offset_0_returns_an_accepted_slot() {
+    let mut world = World::new(1, 5, &config(1000));
+    world.begin_forming(5, [0, 2, 3]);
+    world.run_until_met(5);
+    world.make_replica(4, 1);
+    world.run_until_converged();
+    world.run_ms(3000);
+    assert_eq!(world.hosts[4].data.now.offset, 0);
+    world.is_strict = true;
+    world.hosts[4].data.is_link_broken = true;
+    world.run_ms(100);
+    world.migrate(0, 0, 1).unwrap();
+    world.run_ms(2000);
+    assert_eq!(world.stage(0), Some(MigrationStage::Claimed));
+    replace_target(&mut world);
+    world.run_until("the slot returns", |world| world.stage(0) == Some(MigrationStage::Failed));
+    world.start(1);
+    world.run_until_converged();
+    world.check_data();
+}
+
 /// Regression: a successor that restarts before the source has answered still returns the slot.
 #[test]
 fn restarted_successor_without_the_keys_returns_the_slot() {
