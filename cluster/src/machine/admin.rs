@@ -401,8 +401,7 @@ impl Machine {
         let mine = self.myself().config_epoch;
         let is_due = mine == 0 || mine < greatest.max(self.state.current_epoch);
         if is_due {
-            self.state.current_epoch = self.state.current_epoch.max(greatest);
-            self.take_new_epoch();
+            self.take_highest_epoch();
         }
         is_due
     }
@@ -441,7 +440,8 @@ impl Machine {
         };
         self.notice(text.to_owned());
         if takes_over {
-            self.raise_epoch();
+            // This replica's own epoch may be the highest, but equal to its primary's.
+            self.take_highest_epoch();
             self.replace_primary();
             self.has_taken_over = true;
         } else {
@@ -565,5 +565,31 @@ mod tests {
         ] {
             assert_eq!(run(&mut machine, &line, false), expected, "{line}");
         }
+    }
+
+    /// Returns the state of a replica whose primary has the same config epoch, and no slots.
+    fn replica_state() -> ClusterState {
+        let mut primary = Node::new(NodeId::from_random([2; 20]), NodeFlags::PRIMARY);
+        primary.config_epoch = 7;
+        let mut myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
+        myself.primary = Some(primary.id);
+        myself.config_epoch = 7;
+        let mut state = ClusterState::new(myself);
+        state.insert(primary);
+        state.current_epoch = 7;
+        state
+    }
+
+    fn start(state: ClusterState) -> Machine {
+        let facts = DataFacts { is_whole: true, ..DataFacts::default() };
+        Machine::new(state, Config::default(), facts, 1, 0)
+    }
+
+    /// Regression: under an equal epoch, the primary with the smaller ID would win the slots back.
+    #[test]
+    fn takeover_takes_a_higher_epoch_than_the_primary_has() {
+        let mut machine = start(replica_state());
+        assert_eq!(run(&mut machine, "CLUSTER FAILOVER TAKEOVER", true), "OK");
+        assert_eq!(machine.myself().config_epoch, 8);
     }
 }

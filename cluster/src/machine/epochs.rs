@@ -28,6 +28,12 @@ impl Machine {
         self.todo.broadcast = true;
     }
 
+    /// Takes a new config epoch that is above all those that this node knows.
+    pub(super) fn take_highest_epoch(&mut self) {
+        self.state.current_epoch = self.state.current_epoch.max(self.greatest_config_epoch());
+        self.take_new_epoch();
+    }
+
     /// Resolves a config epoch collision between two primaries: the one with the smaller ID takes a
     /// new epoch.
     pub(super) fn resolve_collision(&mut self, sender: NodeId, header: &Header) {
