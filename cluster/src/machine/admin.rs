@@ -245,6 +245,10 @@ impl Machine {
                 slots.insert(slot);
             }
         }
+        // Redis accepts this, but no other node believes a replica's claim.
+        if !is_removal && self.myself().is_replica() {
+            return error("Please use ADDSLOTS only with masters.");
+        }
         let owner = (!is_removal).then(|| self.my_id());
         for slot in slots.iter() {
             self.state.importing.remove(&slot);
@@ -583,6 +587,18 @@ mod tests {
     fn start(state: ClusterState) -> Machine {
         let facts = DataFacts { is_whole: true, ..DataFacts::default() };
         Machine::new(state, Config::default(), facts, 1, 0)
+    }
+
+    /// Regression: a replica gets no slots, from a command or from nodes.conf.
+    #[test]
+    fn a_replica_owns_no_slots() {
+        let mut state = replica_state();
+        state.assign(Slot::new(0).unwrap(), Some(state.myself().id));
+        let mut machine = start(state);
+        for line in ["CLUSTER ADDSLOTS 1", "CLUSTER ADDSLOTSRANGE 1 2"] {
+            assert_eq!(run(&mut machine, line, true), "ERR Please use ADDSLOTS only with masters.");
+        }
+        assert_eq!(machine.myself().slots_len(), 0);
     }
 
     /// Regression: under an equal epoch, the primary with the smaller ID would win the slots back.

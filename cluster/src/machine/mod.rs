@@ -314,6 +314,11 @@ impl Machine {
         if !is_known {
             state.taken = None;
         }
+        if state.myself().is_replica() {
+            // Redis and earlier releases let ADDSLOTS give a replica slots, which it cannot serve.
+            let slots = state.myself().slots().clone();
+            state.assign_all(&slots, None);
+        }
         let mut strays = StrayKeys::default();
         if let Some((from, slots)) = state.taken.clone() {
             // No majority confirmed this claim, so return the slots to their previous owner, which

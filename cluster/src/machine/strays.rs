@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn primary_drops_stray_keys_and_claims_unassigned_slots() {
         assert_eq!(outcome(NodeFlags::PRIMARY), (Some(slots(&[2])), slots(&[1, 4])));
-        assert_eq!(outcome(NodeFlags::REPLICA), (None, slots(&[1])));
+        assert_eq!(outcome(NodeFlags::REPLICA), (None, SlotSet::default()));
     }
 
     /// A late heartbeat of the previous owner is no proof that it has the keys.

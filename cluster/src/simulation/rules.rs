@@ -65,6 +65,8 @@ impl Rules {
             let before = known.insert(id, now).unwrap_or(0);
             assert!(now >= before, "{host} went back from config epoch {before} of {id} to {now}");
         }
+        let myself = machine.state().myself();
+        assert!(myself.is_primary() || myself.slots_len() == 0, "{host} is a replica with slots");
         self.check_owners(host, machine);
     }
 
