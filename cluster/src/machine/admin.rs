@@ -10,6 +10,7 @@ use ringfort_resp::slot::Slot;
 use ringfort_resp::text::number;
 
 use super::election::NO_COPY;
+use super::heartbeat::HeartbeatKind;
 use super::slot_record::Decisions;
 use super::strays::StrayKeys;
 use super::{Action, Machine};
@@ -254,7 +255,17 @@ impl Machine {
             self.state.importing.remove(&slot);
             self.give_slot(slot, owner);
         }
+        if !is_removal {
+            // A replica that takes over inherits only the slots that it knows of.
+            self.tell_replicas();
+        }
         Ok(Reply::Ok)
+    }
+
+    fn tell_replicas(&mut self) {
+        let replicas: Vec<NodeId> =
+            self.state.replicas_of(self.my_id()).map(|node| node.id).collect();
+        replicas.into_iter().for_each(|id| self.send_heartbeat_to(id, HeartbeatKind::Pong));
     }
 
     /// Assigns or unassigns a slot as a command has asked, without comparing config epochs.

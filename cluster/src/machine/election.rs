@@ -399,6 +399,7 @@ impl Machine {
         let slots = self.state.node(&primary).map(|node| node.slots().clone()).unwrap_or_default();
         self.take_slots(&slots);
         self.become_primary();
+        self.empty_predecessor = slots.is_empty().then_some(primary);
     }
 
     pub(super) fn become_primary(&mut self) {

@@ -279,6 +279,7 @@ impl Machine {
                     let told_shard = gossip.shard_id();
                     self.apply_gossip(id, gossip);
                     self.follow_new_leader(id, told_shard, header);
+                    self.undo_empty_takeover(id, header);
                 }
             }
         } else if kind == HeartbeatKind::Meet && self.accepts_meet(header, &gossip)

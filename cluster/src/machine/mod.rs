@@ -147,6 +147,9 @@ pub struct Machine {
     /// The node that took the last slots of this node's shard, and whose replica this node may
     /// become. `None` if there is none.
     heir: Option<NodeId>,
+    /// The primary from which this node has taken over without inheriting a slot, for as long as
+    /// this node is a primary and has none.
+    empty_predecessor: Option<NodeId>,
     candidacy: Candidacy,
     /// When this node last voted for one of its own replicas.
     voted_for_own_replica_ms: Option<u64>,
@@ -364,6 +367,7 @@ impl Machine {
             import_sources,
             migrated_from: BTreeMap::new(),
             heir,
+            empty_predecessor: None,
             candidacy: Candidacy::None,
             voted_for_own_replica_ms: None,
             ballots: BTreeMap::new(),
@@ -559,6 +563,7 @@ impl Machine {
             self.review_health();
         }
         if std::mem::take(&mut self.todo.slots_changed) {
+            self.review_empty_takeover();
             self.push(Action::SlotsChanged);
             self.todo.moves = true;
         }

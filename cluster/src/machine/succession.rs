@@ -128,6 +128,36 @@ impl Machine {
         }
     }
 
+    /// Follows `sender` again if this node has taken over from it as it got the shard's first slots.
+    /// It keeps those and accepts writes to them, so the shard would otherwise have two primaries.
+    pub(super) fn undo_empty_takeover(&mut self, sender: NodeId, header: &Header) {
+        if self.empty_predecessor != Some(sender) || !self.is_in_own_shard(sender) {
+            return;
+        }
+        // In a synchronous shard, the log decides which slots the shard has.
+        if self.facts.is_synchronous() {
+            return;
+        }
+        let has_slots = self.state.node(&sender).is_some_and(|node| node.slots_len() > 0);
+        let is_serving =
+            header.primary.is_none() && !header.slots.is_empty() && !header.is_unconfirmed;
+        // This node may have the only copy of keys that it has imported since.
+        if has_slots && is_serving && self.state.importing.is_empty() {
+            self.warning(format!(
+                "Undoing the failover, because {} has got slots that this node did not know of",
+                self.named(sender)
+            ));
+            self.follow(sender);
+        }
+    }
+
+    /// Makes a takeover final once this node has a slot, because it may then get keys of its own.
+    pub(super) fn review_empty_takeover(&mut self) {
+        if self.myself().is_replica() || self.myself().slots_len() > 0 {
+            self.empty_predecessor = None;
+        }
+    }
+
     /// Takes the remaining slots from the shard's earlier primaries. With even one slot, a dead
     /// primary would keep its replicas and count as a voter. Its claim was never committed, or else
     /// `leader` would claim the slot too.
@@ -229,6 +259,23 @@ mod tests {
             assert_eq!(machine.myself().primary, Some(new));
             assert_eq!(machine.state.owner(uncommitted).unwrap().id, new);
             assert!(machine.disclaimed.contains(uncommitted));
+        }
+    }
+
+    /// The former primary of a synchronous shard follows the successor, so both would be replicas.
+    #[test]
+    fn only_an_asynchronous_shard_undoes_an_empty_takeover() {
+        let [myself, old] = [1, 2].map(|number| NodeId::from_random([number; 20]));
+        for (period, expected) in [(None, Some(old)), (Some(2), None)] {
+            let mut state = ClusterState::new(node(myself, NodeFlags::REPLICA, old, Some(old)));
+            state.insert(node(old, NodeFlags::PRIMARY, old, None));
+            let facts = DataFacts { period, ..DataFacts::default() };
+            let mut machine = Machine::new(state, Config::default(), facts, 1, 0);
+            machine.replace_primary();
+            machine.state.assign(Slot::new(0).unwrap(), Some(old));
+            let header = Header { is_unconfirmed: false, ..leader_header(&machine, old, 0) };
+            machine.undo_empty_takeover(old, &header);
+            assert_eq!(machine.myself().primary, expected);
         }
     }
 

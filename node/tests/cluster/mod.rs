@@ -9,6 +9,7 @@ mod inherited_claims;
 mod membership;
 mod mixed;
 mod new_replica;
+mod new_shard;
 mod partition;
 mod redirections;
 mod replaced_primary;
