@@ -22,7 +22,7 @@ use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::{BUS_PORT_OFFSET, NodeFlags, Ports};
 use crate::slots::SlotSet;
-use crate::state::{Announced, ClusterState, Node};
+use crate::state::{Announced, ClusterState, Node, UnreplicatedImport};
 use crate::view::node_line::{FLAG_WORDS, NodeLine};
 
 /// An error in a nodes.conf file.
@@ -68,6 +68,9 @@ pub fn write(state: &ClusterState) -> String {
     }
     for (source, slots) in &state.awaited_keys {
         text += &format!(" awaitsKeys {source}:{}", slots.ranges_text(","));
+    }
+    for (source, UnreplicatedImport { slots, offset }) in &state.unreplicated {
+        text += &format!(" unreplicatedImport {source}:{offset}:{}", slots.ranges_text(","));
     }
     for (source, slots) in &state.imported_from {
         text += &format!(" importedFrom {source}:{}", slots.ranges_text(","));
@@ -168,6 +171,7 @@ struct Vars {
     taken: Option<(NodeId, SlotSet)>,
     given: SlotSet,
     awaited_keys: BTreeMap<NodeId, SlotSet>,
+    unreplicated: BTreeMap<NodeId, UnreplicatedImport>,
     imported_from: BTreeMap<NodeId, SlotSet>,
     awaits_sync: bool,
 }
@@ -276,6 +280,7 @@ impl ParsedFile {
         state.given = vars.given;
         state.awaits_sync = vars.awaits_sync;
         state.awaited_keys = vars.awaited_keys;
+        state.unreplicated = vars.unreplicated;
         state.imported_from = vars.imported_from;
         state.migrating = self.migrating;
         state.importing = self.importing;
@@ -305,6 +310,13 @@ fn vars(pairs: &[&str]) -> Parsed<Vars> {
             ["awaitsKeys", value] => {
                 let (from, ranges) = value.split_once(':').ok_or_else(|| wrong(value, "move"))?;
                 vars.awaited_keys.insert(node_id(from)?, parse_ranges(ranges)?);
+            }
+            ["unreplicatedImport", value] => {
+                let (from, rest) = value.split_once(':').ok_or_else(|| wrong(value, "move"))?;
+                let (offset, ranges) = rest.split_once(':').ok_or_else(|| wrong(value, "move"))?;
+                let offset = number(offset, "offset")?;
+                let import = UnreplicatedImport { slots: parse_ranges(ranges)?, offset };
+                vars.unreplicated.insert(node_id(from)?, import);
             }
             ["importedFrom", value] => {
                 let (from, ranges) = value.split_once(':').ok_or_else(|| wrong(value, "move"))?;

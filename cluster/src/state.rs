@@ -19,6 +19,14 @@ use crate::ip_or_name::IpOrName;
 use crate::message::{NodeFlags, Ports, ShardPorts};
 use crate::slots::SlotSet;
 
+/// An accepted migration whose source still has the keys. See [`ClusterState::unreplicated`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnreplicatedImport {
+    pub slots: SlotSet,
+    /// The target's replication offset at its claim, which is past all imported keys.
+    pub offset: u64,
+}
+
 /// Everything that a node knows about its cluster. The nodes and the slot table are private,
 /// because each node's slots must agree with the table.
 #[derive(Clone, Debug)]
@@ -47,6 +55,10 @@ pub struct ClusterState {
     /// replication stream may not have delivered, by source. Stored in nodes.conf as one
     /// `awaitsKeys <id>:<first>-<last>[,…]` per source, because a restart does not bring the keys.
     pub awaited_keys: BTreeMap<NodeId, SlotSet>,
+    /// The migrations that this asynchronous primary has accepted, but whose keys a replica may
+    /// lack, by source. Stored in nodes.conf as one `unreplicatedImport
+    /// <id>:<offset>:<first>-<last>[,…]` per source, because a crash may lose the keys here too.
+    pub unreplicated: BTreeMap<NodeId, UnreplicatedImport>,
     /// The slots that this node's shard has imported key by key, by source. Stored in nodes.conf as
     /// one `importedFrom <id>:<first>-<last>[,…]` per source, because a source that takes a slot back
     /// lacks the keys that have moved.
@@ -221,6 +233,7 @@ impl ClusterState {
             taken: None,
             given: SlotSet::default(),
             awaited_keys: BTreeMap::new(),
+            unreplicated: BTreeMap::new(),
             imported_from: BTreeMap::new(),
             awaits_sync: false,
             migrating: BTreeMap::new(),

@@ -13,7 +13,7 @@
 //! - Otherwise no better copy is left, and this node serves the slots.
 //!
 //! The target makes the second case rare: its heartbeats stay unconfirmed, and so the source keeps
-//! its keys, until the replicas have them too (see `slot_claims`).
+//! its keys, until the replicas have them too (see `unreplicated`).
 //!
 //! A synchronous shard needs none of this, because its log has its slots (see `logged_slots`).
 
@@ -206,9 +206,11 @@ impl Machine {
         }
         self.disclaimed = self.disclaimed.without(&taken_back);
         self.stop_awaiting_keys(&taken_back);
+        // A restarted primary may have a replica that has the keys, and later writes to them.
+        let may_return = self.inherited.has_applied_stream && self.feeds_replicas();
         if !header.keeps_lost_keys {
             self.accept_without_keys(source);
-        } else if !claimed.is_empty() && self.inherited.has_applied_stream {
+        } else if !claimed.is_empty() && may_return {
             let text = format!(
                 "Returning {} slots to {sender}, because their keys have not reached this node",
                 claimed.len()

@@ -267,7 +267,7 @@ impl Machine {
             is_returning: !self.feeds_replicas(),
             is_unconfirmed: self.is_unconfirmed()
                 || self.pending_confirmation.is_some()
-                || self.unreplicated.is_some()
+                || !self.state.unreplicated.is_empty()
                 || !self.slots_without_keys().is_empty()
                 || myself.is_primary() && !self.has_committed_slots(),
             outvotes: false,

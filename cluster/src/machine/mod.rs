@@ -33,6 +33,7 @@
 //! | `migration` | replica migration |
 //! | `slot_moves` | CLUSTER MIGRATESLOTS |
 //! | `slot_grants`, `slot_claims` | its handover, at the source and at the target |
+//! | `unreplicated` | migrated keys that have not reached this primary's replicas |
 //! | `awaited_keys` | migrated slots whose keys have not reached this replica, or successor |
 //! | `draining` | keys of a slot that changes owner during a key-by-key migration |
 //! | `strays` | keys on this node whose slots another node owns |
@@ -76,6 +77,7 @@ mod slot_record;
 mod strays;
 mod streamed;
 mod succession;
+mod unreplicated;
 mod voters;
 mod voting;
 
@@ -96,7 +98,7 @@ use links::Link;
 pub use links::{LinkId, number_of};
 use manual_failover::ManualFailover;
 use ringfort_resp::slot::Slot;
-use slot_claims::{ClaimedMove, UnreplicatedImport};
+use slot_claims::ClaimedMove;
 pub use slot_moves::{MigrationStage, SlotMove};
 use slot_record::{Decisions, SlotRecord};
 use strays::StrayKeys;
@@ -165,7 +167,9 @@ pub struct Machine {
     /// claim. `None` if no claim is pending.
     claimed_ms: Option<u64>,
     claimed_move: Option<ClaimedMove>,
-    unreplicated: Option<UnreplicatedImport>,
+    /// Since when this primary has waited for its replicas to get migrated keys. `None` if it is not
+    /// waiting, or has restarted and not loaded its data yet.
+    unreplicated_ms: Option<u64>,
     inherited: InheritedImports,
     /// The last migrations that this shard has accepted and refused, in case a source asks again.
     decisions: Decisions,
@@ -331,6 +335,7 @@ impl Machine {
             // The claim may still be in flight. A newer config epoch will supersede it.
             state.gives_slots = true;
         }
+        unreplicated::await_keys_at_start(&mut state);
         let given = state.given.without(state.myself().slots());
         // nodes.conf does not have the config epoch of the grant, so use 0: any confirmed claim
         // counts as newer.
@@ -376,7 +381,7 @@ impl Machine {
             slot_moves: Vec::new(),
             claimed_ms: None,
             claimed_move: None,
-            unreplicated: None,
+            unreplicated_ms: None,
             inherited: InheritedImports::default(),
             decisions: Decisions::default(),
             has_learnt_ip: false,

@@ -30,6 +30,7 @@ impl Machine {
         self.end_election();
         self.strays.forget_found();
         self.forget_inherited_imports();
+        self.forget_unreplicated();
         self.heir = None;
         self.pending_confirmation = None;
         self.needs_primary_ms = None;

@@ -10,9 +10,7 @@
 //! decisions are in the log, and the source hears of them once they are committed. A deposed primary
 //! therefore decides nothing.
 //!
-//! An asynchronous target serves accepted slots at once, but its replicas may still lack the keys.
-//! Its heartbeats stay unconfirmed until they have them, so that the source keeps its copy for a
-//! successor to return the slots to (see `awaited_keys`).
+//! An asynchronous target has no such log. See `unreplicated` for what it does instead.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +18,9 @@ use super::heartbeat::HeartbeatKind;
 use super::slot_moves::MigrationStage;
 use super::{LinkId, Machine, Peer};
 use crate::id::NodeId;
-use crate::message::{Body, Header, NodeFlags};
+use crate::message::{Body, Header};
 use crate::slots::SlotSet;
-use crate::state::Node;
-
-/// How many node timeouts the source keeps its keys for a replica of the target. By default, a
-/// replica whose link is down for longer is about to be too outdated to take over.
-const TIMEOUTS_FOR_REPLICATION: u64 = 10;
+use crate::state::UnreplicatedImport;
 
 /// A migration whose slots the target has claimed, but not accepted yet.
 #[derive(Clone, Copy, Debug)]
@@ -35,14 +29,6 @@ pub(super) struct ClaimedMove {
     source_shard: NodeId,
     /// The replication offset at the claim, which is past all imported keys.
     offset: u64,
-}
-
-/// An accepted migration whose keys have not reached all replicas of an asynchronous target.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct UnreplicatedImport {
-    /// See [`ClaimedMove::offset`].
-    offset: u64,
-    accepted_ms: u64,
 }
 
 impl Machine {
@@ -226,44 +212,11 @@ impl Machine {
         let Some(claimed) = self.claimed_move.take() else { return };
         self.forget_old_decisions();
         self.decisions.accepted.insert(claimed.source_shard, claimed.name);
-        if !self.facts.is_synchronous() {
-            let import = UnreplicatedImport { offset: claimed.offset, accepted_ms: self.now_ms };
-            let was_waiting = self.unreplicated.replace(import).is_some();
-            if !was_waiting && !self.has_replica_without_keys() {
-                self.unreplicated = None;
-            }
+        if let Some((source, slots)) = self.state.taken.clone()
+            && !self.facts.is_synchronous()
+        {
+            self.wait_for_replicas(source, UnreplicatedImport { slots, offset: claimed.offset });
         }
-    }
-
-    /// Lets the sources delete their keys once the replicas have them, or have taken too long.
-    pub(super) fn review_unreplicated_import(&mut self) {
-        let Some(import) = self.unreplicated else { return };
-        if self.has_replica_without_keys() {
-            let timeout_ms = TIMEOUTS_FOR_REPLICATION * self.config.node_timeout_ms;
-            if self.now_ms <= import.accepted_ms + timeout_ms {
-                return;
-            }
-            let text = "A replica has not received the keys of migrated slots. They will be lost \
-                 if it takes over, because their source now deletes them";
-            self.warning(text.to_owned());
-        }
-        self.unreplicated = None;
-        self.todo.broadcast = true;
-    }
-
-    fn has_replica_without_keys(&self) -> bool {
-        self.state.nodes().any(|node| self.lacks_imported_keys(node))
-    }
-
-    /// Whether `node` is a replica that could take over without the keys of an accepted migration.
-    /// That includes one at offset 0, which may have a copy of an empty primary, or be about to
-    /// finish a sync that began before the migration.
-    pub(super) fn lacks_imported_keys(&self, node: &Node) -> bool {
-        let Some(import) = self.unreplicated else { return false };
-        node.primary == Some(self.my_id())
-            && node.offset < import.offset
-            && !node.has_failed()
-            && !node.flags.contains(NodeFlags::NO_FAILOVER)
     }
 
     /// Tells the `source` of `slots`, which keeps its keys until then, that the claim is confirmed.

@@ -634,7 +634,7 @@ impl Machine {
         names.into_iter().for_each(|name| self.fail_move(name, why));
         self.claimed_ms = None;
         self.claimed_move = None;
-        self.unreplicated = None;
+        self.forget_unreplicated();
         self.state.given = SlotSet::default();
     }
 

@@ -135,6 +135,7 @@ impl Machine {
         if self.myself().is_replica() || self.is_unelected() {
             return self.settle();
         }
+        self.check_unreplicated_keys(slots);
         let foreign = slots.without(self.myself().slots()).without(&self.offered_slots());
         let (unowned, others): (Vec<Slot>, Vec<Slot>) = foreign
             .iter()

@@ -237,6 +237,10 @@ prop_compose! {
             let slots = [10, 11, 13].into_iter().filter_map(Slot::new);
             state.imported_from.insert(*source, slots.collect());
         }
+        for source in &forgotten {
+            let slots = [14, 15, 17].into_iter().filter_map(Slot::new).collect();
+            state.unreplicated.insert(*source, UnreplicatedImport { slots, offset: epoch });
+        }
         state.forgotten = forgotten;
         let greatest = nodes.iter().map(|node| node.config_epoch).max();
         state.current_epoch = epoch.max(greatest.unwrap_or(0));
@@ -257,6 +261,7 @@ proptest! {
         prop_assert_eq!(again.awaits_sync, state.awaits_sync);
         prop_assert_eq!((&again.taken, &again.given), (&state.taken, &state.given));
         prop_assert_eq!(&again.awaited_keys, &state.awaited_keys);
+        prop_assert_eq!(&again.unreplicated, &state.unreplicated);
         prop_assert_eq!(&again.imported_from, &state.imported_from);
         prop_assert_eq!(&again.migrating, &state.migrating);
         let coming = state.importing.iter().filter(|(slot, _)| !state.migrating.contains_key(slot));

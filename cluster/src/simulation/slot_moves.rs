@@ -524,6 +524,44 @@ fn restarted_successor_without_the_keys_returns_the_slot() {
     check_slot_returns(world);
 }
 
+/// Regression: a target that restarts without the keys returns the slot too, whether or not its
+/// replica takes over.
+#[test]
+fn target_that_restarts_without_the_keys_returns_an_accepted_slot() {
+    for is_replica_heard in [false, true] {
+        let mut world = accepted_past_a_broken_link();
+        if !is_replica_heard {
+            world.network.partitions.isolate(4, 0..4);
+        }
+        let slot = Slot::new(0).unwrap();
+        let kept = world.hosts[0].data.now.keys.last(slot);
+        world.is_strict = false;
+        world.kill(1);
+        world.run_ms(100);
+        world.start(1);
+        world.run_until("the move fails", |world| world.stage(0) == Some(MigrationStage::Failed));
+        world.run_until("the source serves it", |world| world.hosts[0].data.served.contains(slot));
+        let served = world.hosts[0].data.now.keys.last(slot);
+        assert_eq!(world.writes.common(served, kept), kept);
+    }
+}
+
+/// Such a target may have accepted writes to the slot, which its file has.
+#[test]
+fn target_that_restarts_with_the_keys_keeps_the_slot_and_waits_again() {
+    let mut world = accepted_past_a_broken_link();
+    world.hosts[1].data.save();
+    world.kill(1);
+    world.start(1);
+    let slot = Slot::new(0).unwrap();
+    world.run_until("the target serves it", |world| world.hosts[1].data.served.contains(slot));
+    world.run_ms(1000);
+    assert_eq!(world.stage(0), Some(MigrationStage::Claimed));
+    world.hosts[4].data.is_link_broken = false;
+    world.run_until("the move ends", |world| world.stage(0) == Some(MigrationStage::Done));
+    check_settled(world);
+}
+
 #[test]
 fn migration_ends_when_the_replica_has_caught_up() {
     let mut world = accepted_past_a_broken_link();

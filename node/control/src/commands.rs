@@ -177,6 +177,8 @@ impl<D: Data> Control<D> {
 
     /// Reports which slots have keys on this node. See [`machine::Machine::keys_found`].
     pub fn keys_found(&mut self, slots: &SlotSet) {
+        // The machine also needs the offset of the data that has just been loaded.
+        self.update_facts(self.now_ms());
         self.with_machine(|machine, now_ms| machine.keys_found(now_ms, slots));
     }
 

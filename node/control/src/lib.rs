@@ -243,14 +243,18 @@ impl<D: Data> Control<D> {
         self.server.now().mono_ms()
     }
 
-    /// Feeds received bus messages and timers to the cluster state machine, and carries out its
-    /// actions.
-    fn advance(&mut self) {
-        let now_ms = self.now_ms();
+    fn update_facts(&mut self, now_ms: u64) {
         self.queue_actions();
         let mut facts = self.data.facts();
         facts.in_step_ms = facts.in_step_ms.filter(|_| self.follows_ordered == 0);
         self.machine.set_facts(now_ms, facts);
+    }
+
+    /// Feeds received bus messages and timers to the cluster state machine, and carries out its
+    /// actions.
+    fn advance(&mut self) {
+        let now_ms = self.now_ms();
+        self.update_facts(now_ms);
         for (link, message) in std::mem::take(&mut self.received) {
             if self.loses(link, &message) {
                 continue;

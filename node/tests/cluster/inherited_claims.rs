@@ -1,5 +1,6 @@
 //! Failovers of an asynchronous shard while it receives slots with CLUSTER MIGRATESLOTS.
 
+use crate::common::append_only::run_all;
 use crate::common::cluster::{
     OURS, begin_move, cluster, id, meet, member, outcome, replicate, slots, wait_until_all_know,
     wait_until_primary, wait_until_replica_of,
@@ -118,6 +119,46 @@ fn successor_without_the_keys_returns_an_accepted_slot() {
     });
     wait_for_claim(&nodes[3], &nodes[1]);
     check_slot_returns(&mut nodes);
+}
+
+/// Returns such a cluster once the target has accepted the slot and a write to it. Its replica is
+/// dead, but does not count as failed, so the source keeps its keys.
+fn accepted_without_a_replica() -> Vec<Node> {
+    let mut nodes = cluster_with_a_broken_link();
+    for node in &nodes {
+        config_set(node, "cluster-node-timeout", "60000");
+    }
+    kill(&mut nodes[3]);
+    begin_move(&nodes[0], &nodes[1], SLOT, SLOT);
+    eventually("the target accepts writes to the slot", || {
+        (nodes[1].connect().run("SET {b}new value") == Reply::ok()).then_some(())
+    });
+    nodes
+}
+
+/// Regression: the source deleted its keys, because the restarted target still claimed the slot.
+#[test]
+fn target_that_restarts_without_the_keys_returns_the_slot() {
+    let mut nodes = accepted_without_a_replica();
+    kill(&mut nodes[1]);
+    nodes[1].start_again();
+    assert_eq!(outcome(&nodes[0]).0, "failed");
+    wait_until_key_is_served(&nodes[0]);
+}
+
+/// The source must not bring back keys that clients have deleted from the target.
+#[test]
+fn target_that_restarts_with_the_import_keeps_the_slot() {
+    for (write, expected) in [("SET b newer", 1), ("DEL b {b}new", 0)] {
+        let mut nodes = accepted_without_a_replica();
+        run_all(&mut nodes[1].connect(), &[write, "SAVE"]);
+        kill(&mut nodes[1]);
+        nodes[1].start_again();
+        let reply = eventually("the target serves the slot", || {
+            Some(nodes[1].connect().run("EXISTS b")).filter(|reply| !reply.is_error())
+        });
+        assert_eq!(reply.integer(), expected, "{write}");
+    }
 }
 
 #[test]
