@@ -21,6 +21,8 @@ pub struct Config {
     pub manual_failover_timeout_ms: u64,
     /// `repl-ping-replica-period`, which is added to the allowed age of a replica's data.
     pub ping_replica_period_ms: u64,
+    /// `appendonly`: whether a restart loads the data from an AOF.
+    pub has_aof: bool,
     /// `cluster-announce-ip`. If unset, the address is learned from inbound links.
     pub ip: Option<IpOrName>,
     pub ports: Ports,
@@ -44,6 +46,7 @@ impl Default for Config {
             moves_remembered: 1000,
             manual_failover_timeout_ms: 5000,
             ping_replica_period_ms: 10_000,
+            has_aof: false,
             ip: None,
             ports: Ports::default(),
             tls_bus: false,

@@ -171,7 +171,9 @@ impl Machine {
         if self.config.replica_no_failover {
             return Err("cluster-replica-no-failover is set".to_owned());
         }
-        if primary.slots_len() == 0 {
+        // The target of the shard's last migration may need a primary to return the slots to.
+        let may_get_slots_back = self.keeps_lost_keys() && !self.facts.is_synchronous();
+        if primary.slots_len() == 0 && !may_get_slots_back {
             return Err("the primary owns no slots".to_owned());
         }
         if self.primary_lost_data {

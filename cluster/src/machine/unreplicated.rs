@@ -41,13 +41,19 @@ impl Machine {
     /// them. The others stay awaited. `filled` has the slots that have keys on this node.
     pub(super) fn check_unreplicated_keys(&mut self, filled: &SlotSet) {
         for (source, import) in self.state.unreplicated.clone() {
-            // Either shows that the data may have writes that the source lacks. Not every file has
-            // an offset, and those writes may have deleted all the keys.
+            // Returning the slots would undo any later writes that the data has, which may have
+            // deleted all the keys. After a crash, an AOF does not show its last offset.
             let has_keys = !import.slots.within(filled).is_empty();
-            if has_keys || self.facts.offset >= import.offset {
+            if has_keys || self.facts.offset >= import.offset || self.config.has_aof {
                 self.stop_awaiting_keys(&import.slots);
                 self.unreplicated_ms = Some(self.now_ms);
             } else {
+                self.warning(format!(
+                    "The restart has lost the keys of the migrated slots {:?}. They are not served \
+                     until the shard of {} answers, which may still have the keys",
+                    import.slots,
+                    self.named(source)
+                ));
                 self.state.unreplicated.remove(&source);
                 self.todo.write = true;
             }

@@ -31,6 +31,11 @@ fn files_of_released_versions_are_read() {
     let state = read(awaiting);
     assert_eq!(write(&state), awaiting);
     assert!(state.awaits_sync && state.myself().is_replica());
+    let unreplicated = include_str!("fixtures/ringfort_unreplicated.conf");
+    let state = read(unreplicated);
+    assert_eq!(write(&state), unreplicated);
+    let import = &state.unreplicated[&id("a315621dcead7ab88151af08790f232d4fcd3f3a")];
+    assert_eq!((import.offset, import.slots.iter().count()), (2_487_963, 101));
 }
 
 /// Regression: nodes.conf may contain human-readable names with commas, quotes and equals signs,

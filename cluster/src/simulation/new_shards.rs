@@ -65,7 +65,9 @@ enum Arrival {
 
 /// Returns a cluster in which only `SOURCE` has slots. The other hosts are a shard led by `PRIMARY`.
 fn with_empty_shard(seed: u64, hosts: usize) -> World {
-    let mut world = World::new(seed, hosts, &config(2000));
+    // Otherwise replicas join the source if their shard returns its only slot.
+    let config = Config { allow_replica_migration: false, ..config(2000) };
+    let mut world = World::new(seed, hosts, &config);
     world.begin_forming(hosts, [SOURCE]);
     world.run_until_met(hosts);
     (REPLICA..hosts).for_each(|host| world.make_replica(host, PRIMARY));
@@ -179,10 +181,9 @@ fn a_shard_that_gets_its_first_slots_during_a_failover_keeps_one_primary() {
         world.end_faults();
         world.run_ms(15_000);
         world.run_until_converged();
-        // That primary is `SOURCE` if the shard has returned the migrated slot, which was its last.
-        let primary_of = |host| world.myself(host).primary.unwrap_or(world.id(host));
-        let primaries: BTreeSet<NodeId> = (PRIMARY..hosts).map(primary_of).collect();
-        assert_eq!(primaries.len(), 1, "{arrival:?}, FAILOVER {option}");
+        let primaries = (PRIMARY..hosts).filter(|host| world.myself(*host).is_primary());
+        assert_eq!(primaries.count(), 1, "{arrival:?}, FAILOVER {option}");
+        assert!((PRIMARY..hosts).all(|host| !world.follows(host, SOURCE)));
         world.check_data();
     });
 }

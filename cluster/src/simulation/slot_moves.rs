@@ -546,7 +546,31 @@ fn target_that_restarts_without_the_keys_returns_an_accepted_slot() {
     }
 }
 
-/// Such a target may have accepted writes to the slot, which its file has.
+/// Regression: the replica of a source without slots did not take over, so nothing served them.
+#[test]
+fn last_slots_return_to_the_successor_of_a_dead_source() {
+    let mut world = World::cluster(1, 4, 1, &config(1000));
+    let (source, target, successor) = (0, 1, 4);
+    world.run_ms(3000);
+    world.hosts[target + 4].data.is_link_broken = true;
+    world.run_ms(100);
+    let last = GROUP_SLOTS - 1;
+    let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {last} NODE {}", world.id(target));
+    world.command(source, &line).unwrap();
+    world.run_ms(2000);
+    assert_eq!(world.stage(source), Some(MigrationStage::Claimed));
+    let slot = Slot::new(0).unwrap();
+    let kept = world.hosts[successor].data.now.keys.last(slot);
+    world.kill(source);
+    world.kill(target);
+    world.start(target);
+    world.run_until("it serves them", |world| world.hosts[successor].data.served.contains(slot));
+    let served = world.hosts[successor].data.now.keys.last(slot);
+    assert_ne!(kept, Write::default());
+    assert_eq!(world.writes.common(served, kept), kept);
+}
+
+/// The target may have accepted writes to the slot, which its file has.
 #[test]
 fn target_that_restarts_with_the_keys_keeps_the_slot_and_waits_again() {
     let mut world = accepted_past_a_broken_link();

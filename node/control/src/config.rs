@@ -71,6 +71,7 @@ pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine
         moves_remembered: valkey.cluster_slot_migration_log_max_len as usize,
         ping_replica_period_ms: u64::from(config.replication.repl_ping_replica_period_seconds)
             * 1000,
+        has_aof: config.persistence.appendonly,
         ip: IpOrName::parse(&cluster.cluster_announce_ip.to_string()),
         ports: Ports { client, client_tls, bus },
         tls_bus: config.tls.tls_cluster,

@@ -2,8 +2,8 @@
 
 use crate::common::append_only::run_all;
 use crate::common::cluster::{
-    OURS, begin_move, cluster, id, meet, member, outcome, replicate, slots, wait_until_all_know,
-    wait_until_primary, wait_until_replica_of,
+    OURS, begin_move, cluster, id, join, meet, member, outcome, replicate, slots,
+    wait_until_all_know, wait_until_primary, wait_until_replica_of,
 };
 use crate::common::replication::{config_set, wait_until_caught_up};
 use crate::common::{Node, Reply, eventually};
@@ -121,10 +121,12 @@ fn successor_without_the_keys_returns_an_accepted_slot() {
     check_slot_returns(&mut nodes);
 }
 
-/// Returns such a cluster once the target has accepted the slot and a write to it. Its replica is
-/// dead, but does not count as failed, so the source keeps its keys.
-fn accepted_without_a_replica() -> Vec<Node> {
-    let mut nodes = cluster_with_a_broken_link();
+/// Returns three primaries, of which the second has accepted the slot and a write to it. Its replica
+/// is dead, but does not count as failed, so the source keeps its keys.
+fn accepted_without_a_replica(options: &[&str]) -> Vec<Node> {
+    let mut nodes: Vec<Node> = (0..4).map(|_| member(OURS).words(options).node()).collect();
+    join(&nodes, &[1]);
+    assert_eq!(nodes[0].connect().run("SET b value"), Reply::ok());
     for node in &nodes {
         config_set(node, "cluster-node-timeout", "60000");
     }
@@ -139,26 +141,37 @@ fn accepted_without_a_replica() -> Vec<Node> {
 /// Regression: the source deleted its keys, because the restarted target still claimed the slot.
 #[test]
 fn target_that_restarts_without_the_keys_returns_the_slot() {
-    let mut nodes = accepted_without_a_replica();
+    let mut nodes = accepted_without_a_replica(&[]);
     kill(&mut nodes[1]);
     nodes[1].start_again();
     assert_eq!(outcome(&nodes[0]).0, "failed");
     wait_until_key_is_served(&nodes[0]);
 }
 
-/// The source must not bring back keys that clients have deleted from the target.
+/// The source must not undo the target's saved writes, even if they have deleted all the keys.
 #[test]
 fn target_that_restarts_with_the_import_keeps_the_slot() {
-    for (write, expected) in [("SET b newer", 1), ("DEL b {b}new", 0)] {
-        let mut nodes = accepted_without_a_replica();
-        run_all(&mut nodes[1].connect(), &[write, "SAVE"]);
-        kill(&mut nodes[1]);
-        nodes[1].start_again();
-        let reply = eventually("the target serves the slot", || {
-            Some(nodes[1].connect().run("EXISTS b")).filter(|reply| !reply.is_error())
-        });
-        assert_eq!(reply.integer(), expected, "{write}");
-    }
+    check_target_keeps_the_slot(&[], &["SET b newer", "SAVE"], 1);
+    check_target_keeps_the_slot(&[], &["DEL b {b}new", "SAVE"], 0);
+}
+
+/// Regression: the same for an AOF, which has no offset after a crash.
+#[test]
+fn target_that_restarts_with_an_aof_keeps_the_slot() {
+    let options = ["--appendonly", "yes", "--appendfsync", "always"];
+    check_target_keeps_the_slot(&options, &["DEL b {b}new"], 0);
+}
+
+/// Restarts the target after `writes`, and asserts that it serves the slot with `keys` keys `b`.
+fn check_target_keeps_the_slot(options: &[&str], writes: &[&str], keys: i64) {
+    let mut nodes = accepted_without_a_replica(options);
+    run_all(&mut nodes[1].connect(), writes);
+    kill(&mut nodes[1]);
+    nodes[1].start_again();
+    let reply = eventually("the target serves the slot", || {
+        Some(nodes[1].connect().run("EXISTS b")).filter(|reply| !reply.is_error())
+    });
+    assert_eq!(reply.integer(), keys, "{writes:?}");
 }
 
 #[test]
