@@ -167,8 +167,8 @@ pub struct Machine {
     /// claim. `None` if no claim is pending.
     claimed_ms: Option<u64>,
     claimed_move: Option<ClaimedMove>,
-    /// Since when this primary has waited for its replicas to get migrated keys. `None` if it is not
-    /// waiting, or has restarted and not loaded its data yet.
+    /// Since when this primary has waited for its replicas to get migrated keys. `None` if it is
+    /// not waiting, or has restarted and not loaded its data yet.
     unreplicated_ms: Option<u64>,
     inherited: InheritedImports,
     /// The last migrations that this shard has accepted and refused, in case a source asks again.

@@ -98,8 +98,8 @@ impl Machine {
         true
     }
 
-    /// Records a failover that `former`, the owner of `slots`, reports in `header`. This node may not
-    /// have heard from the `winner` yet. Returns `false` if the report must be ignored.
+    /// Records a failover that `former`, the owner of `slots`, reports in `header`. This node may
+    /// not have heard from the `winner` yet. Returns `false` if the report must be ignored.
     fn record_failover(
         &mut self,
         former: NodeId,

@@ -48,15 +48,15 @@ impl Machine {
         }
     }
 
-    /// Whether the primary `id` got its slots by a failover in this shard. It is followed before its
-    /// claim is confirmed, because it may need this node to commit that claim.
+    /// Whether the primary `id` got its slots by a failover in this shard. It is followed before
+    /// its claim is confirmed, because it may need this node to commit that claim.
     fn is_successor(&self, id: NodeId) -> bool {
         self.is_in_own_shard(id) && !self.has_given_to(id)
     }
 
     /// Handles a heartbeat from `sender`: if that node took this shard's last slots, becomes its
-    /// replica. This needs its claim to be confirmed and replica migration to be allowed, unless the
-    /// node is a successor in this shard, which may take a while to learn.
+    /// replica. This needs its claim to be confirmed and replica migration to be allowed, unless
+    /// the node is a successor in this shard, which may take a while to learn.
     pub(super) fn follow_heir(&mut self, sender: NodeId, header: &Header) {
         let shard_of = |id| self.state.node(&id).map(|node| node.shard_id);
         // The heir may have failed for good before its claim was confirmed. Another primary of its
@@ -91,8 +91,9 @@ impl Machine {
     }
 
     /// Follows `sender` if its heartbeat shows that it leads this shard, although it has taken no
-    /// slots from this node's primary. That primary may have none, because it has returned its first
-    /// slots or a replica has missed their arrival. `told_shard` is the shard ID in the heartbeat.
+    /// slots from this node's primary. That primary may have none, because it has returned its
+    /// first slots or a replica has missed their arrival. `told_shard` is the shard ID in the
+    /// heartbeat.
     pub(super) fn follow_new_leader(
         &mut self,
         sender: NodeId,
@@ -128,8 +129,9 @@ impl Machine {
         }
     }
 
-    /// Follows `sender` again if this node has taken over from it as it got the shard's first slots.
-    /// It keeps those and accepts writes to them, so the shard would otherwise have two primaries.
+    /// Follows `sender` again if this node has taken over from it as it got the shard's first
+    /// slots. It keeps those and accepts writes to them, so the shard would otherwise have two
+    /// primaries.
     pub(super) fn undo_empty_takeover(&mut self, sender: NodeId, header: &Header) {
         if self.empty_predecessor != Some(sender) || !self.is_in_own_shard(sender) {
             return;
@@ -324,7 +326,8 @@ mod tests {
         }
     }
 
-    /// Regression: an emptied primary that restarts follows the new owner, once that claims the slots.
+    /// Regression: an emptied primary that restarts follows the new owner, once that claims the
+    /// slots.
     #[test]
     fn restarted_source_follows_the_owner_of_its_last_slots() {
         let [myself, target] = [1, 2].map(|number| NodeId::from_random([number; 20]));

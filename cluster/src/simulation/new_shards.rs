@@ -63,7 +63,8 @@ enum Arrival {
     MigrateSlots,
 }
 
-/// Returns a cluster in which only `SOURCE` has slots. The other hosts are a shard led by `PRIMARY`.
+/// Returns a cluster in which only `SOURCE` has slots. The other hosts are a shard led by
+/// `PRIMARY`.
 fn with_empty_shard(seed: u64, hosts: usize) -> World {
     // Otherwise replicas join the source if their shard returns its only slot.
     let config = Config { allow_replica_migration: false, ..config(2000) };

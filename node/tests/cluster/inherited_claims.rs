@@ -121,8 +121,8 @@ fn successor_without_the_keys_returns_an_accepted_slot() {
     check_slot_returns(&mut nodes);
 }
 
-/// Returns three primaries, of which the second has accepted the slot and a write to it. Its replica
-/// is dead, but does not count as failed, so the source keeps its keys.
+/// Returns three primaries, of which the second has accepted the slot and a write to it. Its
+/// replica is dead, but does not count as failed, so the source keeps its keys.
 fn accepted_without_a_replica(options: &[&str]) -> Vec<Node> {
     let mut nodes: Vec<Node> = (0..4).map(|_| member(OURS).words(options).node()).collect();
     join(&nodes, &[1]);

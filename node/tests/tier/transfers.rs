@@ -162,8 +162,8 @@ fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
 /// Regression: a sync that advances must not be aborted, or a busy node never gets a replica.
 #[test]
 fn writers_wait_for_an_advancing_sync_that_leaves_the_tier_no_room() {
-    // The collector may find room for all the writes. That is possible in an interleaved sync, which
-    // slows the writer to the pace of the link.
+    // The collector may find room for all the writes. That is possible in an interleaved sync,
+    // which slows the writer to the pace of the link.
     let was_blocked = check_sync_of_a_full_tier("yes", 4 * MB)
         || (0..4).any(|_| check_sync_of_a_full_tier("no", 2 * MB));
     assert!(was_blocked, "the tier never ran out of room");
