@@ -14,7 +14,9 @@ fn nodes_conf_of_all_servers_is_valid_and_truncation_also_stops_startup() {
     for file in fs::read_dir(fixture(NODES_FILES)).unwrap() {
         let text = fs::read(file.unwrap().path()).unwrap();
         desk.check("copy", &text).is(0, &["(nodes.conf)", "this node", "epochs"]);
-        let cut = &text[..text.len() - 5];
+        // A cut inside the last value may leave a valid line, which is accepted without a newline.
+        let last_space = text.iter().rposition(|byte| *byte == b' ').unwrap();
+        let cut = &text[..last_space];
         desk.check("copy", cut).is(1, &["Error: line ", "truncated line"]);
         let start = Start::ringfort(1).option("--cluster-enabled", "yes");
         let (_, log) = start.with_file("nodes.conf", cut).refused();
