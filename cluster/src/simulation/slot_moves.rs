@@ -550,7 +550,9 @@ fn target_that_restarts_without_the_keys_returns_an_accepted_slot() {
 #[test]
 fn last_slots_return_to_the_successor_of_a_dead_source() {
     let mut world = World::cluster(1, 4, 1, &config(1000));
-    let (source, target, successor) = (0, 1, 4);
+    let source = 0;
+    let target = 1;
+    let successor = 4;
     world.run_ms(3000);
     world.hosts[target + 4].data.is_link_broken = true;
     world.run_ms(100);

@@ -2,8 +2,8 @@
 
 use crate::common::append_only::run_all;
 use crate::common::cluster::{
-    OURS, begin_move, cluster, id, join, meet, member, outcome, replicate, slots,
-    wait_until_all_know, wait_until_primary, wait_until_replica_of,
+    OURS, add_empty_shard, begin_move, cluster, id, join, member, outcome, slots,
+    wait_until_primary, wait_until_replica_of,
 };
 use crate::common::replication::{config_set, wait_until_caught_up};
 use crate::common::{Node, Reply, eventually};
@@ -51,17 +51,7 @@ fn restarted_primary_of_a_new_shard_follows_its_successor() {
     let nodes = cluster(&[OURS; 3], &[]);
     let mut target = member(OURS).node();
     let replica = member(OURS).node();
-    meet(&target, &nodes[0]);
-    meet(&replica, &nodes[0]);
-    wait_until_all_know(nodes.iter().chain([&target, &replica]), 5);
-    replicate(&replica, &target);
-    wait_until_replica_of(&replica, &target);
-    let role = format!("slave {}", id(&target));
-    for node in nodes.iter().chain([&target]) {
-        eventually("the node knows of the replica", || {
-            node.connect().run("CLUSTER NODES").text().contains(&role).then_some(())
-        });
-    }
+    add_empty_shard(&nodes, &target, &replica);
     assert_eq!(nodes[0].connect().run("SET b value"), Reply::ok());
     claim_without_confirmation(&nodes[0], &target, &replica);
     wait_until_caught_up(&target, &replica);

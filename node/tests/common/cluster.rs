@@ -84,6 +84,22 @@ pub fn replicate(replica: &Node, primary: &Node) {
     assert_eq!(reply, Reply::ok(), "CLUSTER REPLICATE");
 }
 
+/// Adds a shard without slots to the cluster of `nodes`, and waits until all know its roles.
+pub fn add_empty_shard(nodes: &[Node], primary: &Node, replica: &Node) {
+    meet(primary, &nodes[0]);
+    meet(replica, &nodes[0]);
+    let all: Vec<&Node> = nodes.iter().chain([primary, replica]).collect();
+    wait_until_all_know(all.iter().copied(), all.len());
+    replicate(replica, primary);
+    wait_until_replica_of(replica, primary);
+    let role = format!("slave {}", id(primary));
+    for node in all {
+        eventually("the node knows of the replica", || {
+            node.connect().run("CLUSTER NODES").text().contains(&role).then_some(())
+        });
+    }
+}
+
 pub fn wait_until_all_know<'a>(nodes: impl IntoIterator<Item = &'a Node>, count: usize) {
     for node in nodes {
         eventually("all nodes know each other", || {
